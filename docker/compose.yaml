@@ -27,16 +27,19 @@ x-clients: &clients
 services:
   node-1:
     <<: *node
+    hostname: node-1
     environment: {<<: *cluster, NODE_ID: node-1}
     ports: ["${BIND:-127.0.0.1}:8080:8080", "${BIND:-127.0.0.1}:5000:5000"]
     volumes: ["node-1:/data"]
   node-2:
     <<: *node
+    hostname: node-2
     environment: {<<: *cluster, NODE_ID: node-2}
     ports: ["${BIND:-127.0.0.1}:8081:8080", "${BIND:-127.0.0.1}:5001:5000"]
     volumes: ["node-2:/data"]
   node-3:
     <<: *node
+    hostname: node-3
     environment: {<<: *cluster, NODE_ID: node-3}
     ports: ["${BIND:-127.0.0.1}:8082:8080", "${BIND:-127.0.0.1}:5002:5000"]
     volumes: ["node-3:/data"]

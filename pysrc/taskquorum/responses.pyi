@@ -356,6 +356,10 @@ class Demand(TypedDict):
     task_types: dict[str, int]
     pool_agents: NotRequired[dict[str, int]]
 
+class DirectoriesConfirmed(TypedDict):
+    moved: list[str]
+    unreached: list[str]
+
 class Done(TypedDict):
     done: bool
     detail: str
@@ -601,6 +605,12 @@ class Membership(TypedDict):
     voters_outgoing: list[str]
     changes: list[MemberProgress | Any]
 
+class MissedSchedule(TypedDict):
+    tenant: str
+    id: str
+    count: int
+    due_times: list[str]
+
 class ModelUsage(TypedDict):
     model: str
     calls: int
@@ -805,6 +815,13 @@ class Requirements(TypedDict):
     resources: NotRequired[dict[str, int]]
     labels: NotRequired[dict[str, str]]
 
+class RestoreShown(TypedDict):
+    on_hold: bool
+    backup_at: str | Any
+    unfinished_tasks: int
+    tokens: list[TokenShown | Any]
+    schedules: list[MissedSchedule | Any]
+
 class Retried(TypedDict):
     id: str
     status: (
@@ -859,6 +876,8 @@ class ScheduleShown(TypedDict):
     last_at: str | Any
     last_task_id: str | Any
     last_error: str | Any
+    owed: list[str]
+    dropped: int
     version: int
     revision: int
 

@@ -152,6 +152,7 @@ class Refusal(IntEnum):
     JOURNAL_UNSUPPORTED = 79
     TOO_LARGE = 80
     CONVERSATION = 81
+    RESTORE_UNCONFIRMED = 82
 
 class TaskStatus(IntEnum):
     """Status of a task. Mirrors `codec::row::Status`."""
@@ -435,6 +436,8 @@ class StateReader:
         """
     def memory_standing(self, task_id: bytes) -> tuple[int | None, bool]:
         """Returns the cluster time since which a task waits for memory, and whether it was found to be a holder."""
+    def task_tenants(self, after: str, limit: int) -> list[str]:
+        """Returns the next tenants that have tasks, shorter names first."""
     def task_status(self, task_id: bytes) -> tuple[int, int, int]:
         """Returns (revision, status or −1 for an unknown task, epoch)."""
     def agent(self, agent_id: str) -> tuple[int, bytes | None]: ...
@@ -649,6 +652,8 @@ class Node(StateReader):
         """Replaces the node's secrets and its demands on peers. The JSON is that of `access` in its configuration."""
     def peer_access(self) -> str:
         """Returns the demands in force, and what the peers that this node has dialed have proved (`transport::AccessReport`)."""
+    def strangers(self) -> list[str]:
+        """Returns the nodes in `--cluster` that belonged to another cluster when they last answered."""
     def reload_tls(self, ca: str, certificate: str, key: str) -> None:
         """Reloads the PEM files for new connections to other nodes. On failure, keeps the old ones and raises NativeError."""
     # ---- Subscriptions to notices from `drain` ----

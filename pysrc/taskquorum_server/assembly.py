@@ -111,6 +111,7 @@ class Assembly:
         self.alerts = alerts = AlertMonitor(
             node, lifetime, metrics, policy, disk, lambda: blobs.totals().missing, schedules.failures, alert_limits
         )
+        alerts.has_moved = lambda: blobs.started is not None and blobs.started.home.has_moved
         alerts.memory = lambda: (capacity.read(), room.has_just_refused)
         status = ClusterStatus(state, alerts, access.mode, blobs)
         dashboard = DashboardFeed(node, loop, status.text)

@@ -37,8 +37,8 @@ from taskquorum_server.assembly import Assembly
 from taskquorum_server.auth.authenticator import configure_access
 from taskquorum_server.backlog.capacity import TIGHT_BYTES
 from taskquorum_server.features.blobs.service import BlobService
-from taskquorum_server.features.cluster import peer_access
-from taskquorum_server.http.disk import Disk
+from taskquorum_server.features.cluster import peer_access, strangers
+from taskquorum_server.http.disk import Disk, total_bytes_at
 from taskquorum_server.http.problems import refuse
 from taskquorum_server.http.tracing import Tracing, provider
 from taskquorum_server.metrics.exporter import Metrics
@@ -97,7 +97,7 @@ def serve(config: Config) -> int:
     listener = _bind(config.http)
     try:
         http = _advertised_address(config, listener)
-        native = _native.Node(config.to_native(http, demands))
+        native = _native.Node(config.to_native(http, demands, total_bytes_at(config.data_dir)))
     except _native.NativeError as error:
         listener.close()
         raise ConfigError(f"{error}{_port_advice(config.raft, str(error))}") from error
@@ -288,6 +288,7 @@ class _Process:
             return 1
         alerts.access_gap = lambda: peers.gap
         parts.periodic.append((peer_access.CHECK_S, peers.check))
+        parts.periodic.append((strangers.CHECK_S, lambda: strangers.check(node, config.cluster)))
         parts.blobs.started = BlobService(node, self._native.blobs(), self._config.data_dir, self._config.blob_bucket)
         loop.add_reader(self._native.notify_fd(), node.on_notify)
         policy = PolicyThread(self._native, node, loop, parts.policy, metrics, alerts, small=self._config.small)

@@ -305,6 +305,9 @@ class FakeNative:
     def memory_standing(self, task_id: bytes) -> tuple[int | None, bool]:
         return None, False
 
+    def task_tenants(self, after: str, limit: int) -> list[str]:
+        return ["default"]
+
     def task_status(self, task_id: bytes) -> tuple[int, int, int]:
         return (9, *self.statuses.get(task_id, (-1, 0)))
 

@@ -30,6 +30,7 @@ def test_the_defaults_are_a_cluster_of_one_on_loopback() -> None:
         "raft_advertise": "",
         "http_address": "127.0.0.1:8080",
         "has_bucket": False,
+        "disk_bytes": 0,
         "cluster": [],
         "snapshot_rate_mib": 32,
         "access": {"demands": None, "has_access_control": False, "secrets": []},

@@ -13,7 +13,8 @@ from taskquorum.errors import InvalidError
 from taskquorum_server.features.documents.schema import Schedule
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.features.schedules.due_times import correct_due_times
-from taskquorum_server.features.schedules.runner import FIRED_TASKS_MAX, LATE_MS, ScheduleRunner
+from taskquorum_server.features.schedules.missed_runs import COUNTED_MAX, LATE_MS, debt, next_run
+from taskquorum_server.features.schedules.runner import FIRED_TASKS_MAX, ScheduleRunner
 from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.node.units import wall_us
 
@@ -48,6 +49,37 @@ def test_a_fixed_time_that_is_repeated_runs_once() -> None:
     assert due("30 2 * * *", "2026-10-24T12:00:00Z", 2) == ["25 00:30", "26 01:30"]
     assert due("30 2 * * *", "2026-10-25T01:10:00Z", 1) == ["26 01:30"], "the time has already occurred once that day"
     assert due("*/30 * * * *", "2026-10-25T00:15:00Z", 4) == ["25 00:30", "25 01:00", "25 01:30", "25 02:00"]
+
+
+@pytest.mark.parametrize("after", ["2026-03-28T12:00:00Z", "2026-10-24T12:00:00Z", "2026-10-25T01:10:00Z"])
+@pytest.mark.parametrize("expression", ["30 2 * * *", "*/30 * * * *", "15 * * * *"])
+def test_seconds_change_nothing_about_daylight_saving(expression, after):
+    assert due(f"0 {expression}", after, 60) == due(expression, after, 60)
+    assert due(f"20 {expression}", after.replace(":00Z", ":30Z"), 60) == due(expression, after, 60)
+
+
+@pytest.mark.parametrize(
+    ("fields", "step_s", "owed", "dropped"),
+    [
+        ({"cron": "0 * * * *"}, 3600, 10, 39),
+        ({"cron": "*/30 * * * *"}, 1800, 1, 96),
+        ({"cron": "* * * * * *"}, 1, 1, COUNTED_MAX - 1),
+        ({"every_ms": 3_600_000}, 3600, 1, 48),
+        ({"cron": "0 * * * *", "catch_up_ms": 7_200_000}, 3600, 3, 46),
+    ],
+)
+def test_an_outage_of_two_days_leaves_the_newest_runs(fields, step_s, owed, dropped):
+    now_us = wall_us(datetime.fromisoformat("2030-01-03T00:00:00Z"))
+    newest = [now_us - back * step_s * SECOND_US for back in reversed(range(owed))]
+    assert debt(schedule(**fields), [], now_us - 172_800 * SECOND_US, now_us) == (newest, dropped, now_us + step_s * SECOND_US)
+
+
+@pytest.mark.parametrize(("overlap", "kept"), [("queue", 10), ("skip", 1), ("cancel", 1)])
+def test_a_schedule_with_overlap_alone_catches_up_without_a_flood(overlap, kept):
+    now_us, hour_us = wall_us(datetime.fromisoformat("2030-01-03T00:00:00Z")), 3600 * SECOND_US
+    hourly, first_us = schedule(cron="0 * * * *", overlap=overlap), now_us - (kept - 1) * hour_us
+    assert next_run(hourly, now_us - 48 * hour_us, now_us) == ([], 49 - kept, first_us)
+    assert next_run(hourly, first_us, now_us) == ([first_us], 0, first_us + hour_us)
 
 
 def test_intervals_are_counted_from_1970() -> None:
@@ -119,7 +151,7 @@ async def test_due_times_that_are_too_late_are_skipped_with_one_command(api: Api
     await api.native.heard()
     api.native.looked_us.clear()
     late_us = LATE_MS * 1000 + SECOND_US
-    api.native.schedules = [told(NOW_US - late_us, catch_up_ms=0)]
+    api.native.schedules = [told(NOW_US - late_us, overlap="skip", catch_up_ms=0)]
     (command,) = await fired(api)
     assert "submit" not in command
     assert command["next_wall_us"] == NOW_US - late_us + SECOND_US, "expected the first due time that can still fire"
@@ -209,7 +241,7 @@ async def test_a_new_leader_knows_which_schedules_are_failing(api: Api, monkeypa
     api.native.schedules = [told(NOW_US + SECOND_US), told(NOW_US + SECOND_US) | {"name": "well"}]
     errors = {"s": "unknown_template: gone", "well": None}
     monkeypatch.setattr(
-        api.native, "document", lambda kind, tenant, name: (9, msgspec.json.encode({"last_error": errors[name]}), 4)
+        api.native, "document", lambda kind, tenant, name: (9, msgspec.json.encode({"last_error": errors.get(name)}), 4)
     )
     firing = ScheduleRunner(api.node, asyncio.get_running_loop(), lambda: NOW_US)
     looked, done = firing._adopt_failures, asyncio.Event()

@@ -37,9 +37,9 @@ async def test_new_and_existing_rows_get_their_tenant_and_budget(database: Datab
 
 async def test_the_existing_tasks_of_a_tenant_without_limits_are_mirrored(database: Database, node: Cluster) -> None:  # noqa: F811
     async with AsyncClient(node.servers) as client:
-        await client.create_token(["submit"], tenant="research")
         await client.create_token(["submit"], tenant="idle")
         await client.submit(Task("report", tenant="research"))
     assert node.leader().call("GET", "/tasks/tenants").body == {"items": ["research"], "next_cursor": None}
+    assert node.leader().call("GET", "/tasks/tenants?cursor=research").body["items"] == []
     async with mirror(database, node):
         await database.shows(TASKS, [("report", "research", None)])

@@ -43,6 +43,7 @@ SET_OUTSIDE_NODE_TABLE: Final = frozenset(
         "tls",
         "snapshot_rate_mib",
         "has_bucket",
+        "disk_bytes",
         "access",
     )
 )

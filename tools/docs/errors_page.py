@@ -197,6 +197,17 @@ MEANINGS: Final = {
     "not_transferred": "No other node took over as leader. Check that the target node is healthy, then retry.",
     "nul_character": "A name or the URL contains the NUL character (U+0000). Remove it.",
     "number_out_of_range": "An integer needs more than 64 bits, or a number exceeds 1.7 × 10³⁰⁸. Send it as a string.",
+    "restore_unconfirmed": (
+        "The cluster was [restored](../operations/backup.md#restore), and is on hold until an administrator runs `taskquorum "
+        "cluster confirm-restore`."
+    ),
+    "members_absent": "Access control can be turned off only while every node is running. Start or remove the named nodes.",
+    "cluster_id_required": "A client with several addresses must name its cluster. The SDKs do that by themselves.",
+    "other_cluster": "The node belongs to another cluster than the one that the client has used so far. Correct the addresses.",
+    "restored_tokens": "The backup has tokens. Revoke them, or confirm the restore with `keep_tokens`.",
+    "separate_clusters": (
+        "The nodes in `--cluster` have formed [separate clusters](../operations/alerts.md#unknown_members). Keep one of them."
+    ),
     "old_machine_version": "The cluster's machine version is too low for this node. Transfer leadership to an upgraded node.",
     "outcome_unknown": (
         "The change may or may not take effect. Retry with the same task id or idempotency key, so that it is applied only once."

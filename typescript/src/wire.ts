@@ -678,7 +678,8 @@ export interface components {
          *     describes a deadlock. `oldest` and `newest` give the range that can still be read. `scopes` lists the scopes of which the
          *     token needs one. `current_turn` is the id of the task that occupies a busy session. `resume_at_cluster_us` is the cluster time
          *     until which a parent should be suspended, because there is no memory for its children. With `waits_in_slot`, the
-         *     parent has already added children, so its agent should repeat the request instead.
+         *     parent has already added children, so its agent should repeat the request instead. `cluster_id` is the id that the
+         *     header `Taskquorum-Cluster` must name.
          */
         Problem: {
             type: string;
@@ -705,6 +706,7 @@ export interface components {
             current_turn?: string;
             resume_at_cluster_us?: number;
             waits_in_slot?: boolean;
+            cluster_id?: string;
         };
         /**
          * Question
@@ -927,8 +929,9 @@ export interface components {
          * Schedule
          * @description Submits a task at recurring times.
          *
-         *     Set exactly one of `cron` (five fields, or six with seconds first) and `every_ms` (counted from the Unix epoch). `overlap`
-         *     sets what happens if the previous task has not finished. `catch_up_ms` sets how late a missed run may still be started.
+         *     Set exactly one of `cron` (five fields, or six with seconds first) and `every_ms` (counted from the Unix epoch). A run that
+         *     cannot start on time is owed, and starts later. `overlap` sets what happens instead if the previous task has not finished,
+         *     and `catch_up_ms` how late a run may still start. `skip` together with 60000 is the same as omitting both.
          *     A schedule that is `paused` submits nothing. Without that field, it stays paused or active as it was.
          */
         Schedule: {
@@ -939,12 +942,8 @@ export interface components {
             every_ms?: number | null;
             /** @default UTC */
             timezone?: string;
-            /**
-             * @default skip
-             * @enum {string}
-             */
+            /** @enum {string} */
             overlap?: "cancel" | "queue" | "skip";
-            /** @default 60000 */
             catch_up_ms?: number;
             paused?: boolean;
         };
@@ -978,21 +977,22 @@ export interface components {
             every_ms?: number | null;
             /** @default UTC */
             timezone?: string;
-            /**
-             * @default skip
-             * @enum {string}
-             */
+            /** @enum {string} */
             overlap?: "cancel" | "queue" | "skip";
-            /** @default 60000 */
             catch_up_ms?: number;
             paused?: boolean;
             id: string;
             tenant: string;
             next_at: string | null;
+            /** @description The due time of the latest run that has started. */
             last_at: string | null;
             last_task_id: string | null;
-            /** @description The reason why no task was submitted at `last_at`, or null. */
+            /** @description The reason why the latest due time got no run, or why owed runs were dropped. Otherwise null. */
             last_error: string | null;
+            /** @description The due times whose runs have yet to start, oldest first. */
+            owed: string[];
+            /** @description The number of due times that got no run. */
+            dropped: number;
             version: number;
             revision: number;
         };

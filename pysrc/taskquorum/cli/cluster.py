@@ -19,6 +19,7 @@ from taskquorum.cli.output import (
     print_rows,
     say,
 )
+from taskquorum.cli.restore import confirm_restore
 from taskquorum.client.sync_client import Client
 from taskquorum.errors import NotFoundError
 
@@ -204,12 +205,15 @@ def access_control(
         print_line(answer["detail"])
 
 
+app.command("confirm-restore")(confirm_restore)
+
+
 @app.command("confirm-move")
 def confirm_move(server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Store the new addresses at which the nodes are running.
+    """Store the new addresses and places at which the nodes are running.
 
-    Run this after you have changed addresses in `--cluster`. Never run it on a copy of a cluster that still exists, because the
-    copy would then delete the original's objects from the bucket.
+    Run this after you have changed addresses in `--cluster`, or moved a data directory. Never run it on a copy of a cluster that
+    still exists, because the copy would then delete the original's objects from the bucket.
     """
     with Client(server) as client:
         nodes = client.nodes()
@@ -219,12 +223,17 @@ def confirm_move(server: ServerOption = SERVER, json: JsonOption = False) -> Non
                 client.replace_member(node["node_id"], node["new_address"], wait_ms=0)
             elif node["state"] != "leaving":
                 client.add_member(node["node_id"], node["new_address"], node["role"] or "voter", wait_ms=0)
+        directories = client.confirm_directories()
     if json:
-        print_json({"moved": {node["node_id"]: node["new_address"] for node in moved}})
+        print_json({"moved": {node["node_id"]: node["new_address"] for node in moved}, "directories": directories})
     elif moved:
         print_rows(("node_id", "old_address", "address"), [[one["node_id"], one["address"], one["new_address"]] for one in moved])
     else:
         print_line("No node is running at a new address.")
+    if directories["moved"] and not json:
+        print_line(f"The new places of these nodes' data directories are confirmed: {', '.join(directories['moved'])}")
+    if directories["unreached"]:
+        say(f"warning: {', '.join(directories['unreached'])} did not respond. If their directories have moved, run this again.")
     if absent := [node["node_id"] for node in nodes if node["status"] in ("lagging", "suspect", "down")]:
         say(
             f"warning: {', '.join(absent)} may not know the new addresses. If such a node is running and does not become ready, "
@@ -278,10 +287,10 @@ def verify(
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Check that all nodes have the same state.
+    """Check that all nodes have the same state, and that their blobs are intact.
 
-    Each node recomputes its state hash from all rows at the same log index. Exits with 1 if a hash differs or a node does not
-    respond. Observers are left out, because they compare their hash with their parent's continuously.
+    Each node recomputes its state hash from all rows at the same log index. Exits with 1 if a hash differs, a blob is damaged or
+    a node does not respond. Observers are left out, because they compare their hash with their parent's continuously.
     """
     with Client(server, timeout_s=timeout_s + 10) as client:
         answer = client.verify(timeout_ms=int(timeout_s * 1000))

@@ -26,6 +26,7 @@ from taskquorum.cli.output import (
 )
 from taskquorum.client.sync_client import Client
 from taskquorum.common.money import DEFAULT_CURRENCY
+from taskquorum.errors import InvalidError
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME")]
 MembersArgument = Annotated[
@@ -82,15 +83,26 @@ def unset_settings(
     with Client(server) as client:
         now = client.document("settings")
         body = _settings_body(now)
+        retention_resets: dict[str, None] = {}
         for path in paths:
             group, _, name = path.partition(".")
             if path == "currency":
                 body[path] = DEFAULT_CURRENCY
             elif isinstance(now.get(group), dict) and name in now[group]:
                 body[group].pop(name, None)
+                if group == "retention":
+                    retention_resets[name] = None
             else:
                 raise ValueError(f"expected a setting such as shares.budgets, got {path!r}. Run `taskquorum settings show`.")
-        _print(client.put_document("settings", "", body, if_match=now["revision"]), json)
+        try:
+            with_resets = body | {"retention": body["retention"] | retention_resets}
+            shown = client.put_document("settings", "", with_resets, if_match=now["revision"])
+        except InvalidError as error:
+            if (error.field or "").removeprefix("/retention/") not in retention_resets:
+                raise
+            # A node of release 0.8.0 rejects null, and resets the limits that are omitted.
+            shown = client.put_document("settings", "", body, if_match=now["revision"])
+        _print(shown, json)
 
 
 def _settings_body(shown: Mapping[str, Any]) -> dict[str, Any]:
@@ -103,9 +115,15 @@ def _settings_body(shown: Mapping[str, Any]) -> dict[str, Any]:
 
 @settings.command("reset")
 def reset_settings(server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Reset every setting to its default."""
+    """Reset the settings to their defaults, except for the retention and the currency.
+
+    To reset those, name them in `settings unset`.
+    """
     with Client(server) as client:
-        _print(client.put_document("settings", "", {}), json)
+        now = client.document("settings")
+        # A node of release 0.8.0 would reset them if they were omitted.
+        kept = {name: value for name, value in _settings_body(now).items() if name in ("retention", "currency")}
+        _print(client.put_document("settings", "", kept, if_match=now["revision"]), json)
 
 
 def _as_given(body: Any) -> Any:
@@ -217,8 +235,8 @@ schedules = commands(
     "schedules",
     "Submit tasks on a cron schedule or at a fixed interval.",
     "Fields: task (required; the task as JSON), either cron or every_ms, timezone (default UTC), overlap (skip, queue or "
-    "cancel, for when the previous task has not finished; default skip), catch_up_ms (how late a missed run may still "
-    "start; default 60000), and paused (by default unchanged).",
+    "cancel, for when the previous task has not finished; by default the run starts after it), catch_up_ms (how late a "
+    "missed run may still start; by default any time), and paused (by default unchanged).",
     ("id", "cron", "every_ms", "timezone", "next_at", "last_at"),
     terminal_columns=("paused",),
 )

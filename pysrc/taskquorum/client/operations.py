@@ -262,12 +262,31 @@ class OperatorCalls(ClientBase):
         """Sets whether the cluster requires access control of its nodes. Turn that off before you restart them without tokens."""
         return cast("responses.Done", await self._post("/cluster/access-control", {"required": required}, safe=True))
 
+    async def confirm_directories(self) -> responses.DirectoriesConfirmed:
+        """Confirms that the nodes' data directories were moved and not copied, so that they delete from the bucket again."""
+        return cast("responses.DirectoriesConfirmed", await self._post("/cluster/confirm-directories", {}, safe=True))
+
+    async def confirm_restore(
+        self, *, keep_tokens: bool = False, nothing_ran: bool = False, dry_run: bool = False
+    ) -> responses.RestoreShown:
+        """Releases a cluster that was restored from a backup, and returns what that does (docs/operations/backup.md).
+
+        Args:
+            keep_tokens: Lets the backup's remaining tokens work again. Without it, they must have been revoked.
+            nothing_ran: Declares that the earlier cluster ran no task after the backup, so that no effect needs a decision.
+            dry_run: Leaves the cluster on hold.
+        """
+        if dry_run:
+            return cast("responses.RestoreShown", (await self.link.call("GET", "/cluster/restore")).body)
+        body = {"keep_tokens": keep_tokens, "nothing_ran": nothing_ran}
+        return cast("responses.RestoreShown", await self._post("/cluster/confirm-restore", body, safe=True))
+
     async def snapshot(self) -> responses.Done:
         """Makes the responding node take a snapshot of its state."""
         return cast("responses.Done", await self._post("/cluster/snapshot", {}, safe=True))
 
     async def verify(self, *, timeout_ms: int = 60_000) -> responses.Verification:
-        """Makes every node recompute its state hash from all rows.
+        """Makes every node recompute its state hash from all rows, and check its blobs.
 
         Returns whether the hashes match in `agrees`, and the `nodes`.
         """

@@ -27,8 +27,8 @@ class ScheduleCalls(ClientBase):
         cron: str | None = None,
         every: float | timedelta | None = None,
         timezone: str = "UTC",
-        overlap: Literal["skip", "queue", "cancel"] = "skip",
-        catch_up: float | timedelta = 60,
+        overlap: Literal["skip", "queue", "cancel"] | None = None,
+        catch_up: float | timedelta | None = None,
     ) -> responses.ScheduleShown:
         """Creates or replaces a schedule, and returns it. A paused schedule stays paused.
 
@@ -38,20 +38,24 @@ class ScheduleCalls(ClientBase):
             cron: A cron expression, such as `30 2 * * *`. Pass either this or `every`.
             every: The interval, in seconds or as a `timedelta`.
             timezone: The IANA time zone of `cron`, such as `Europe/Berlin`.
-            overlap: The action to take if the previous run has not finished.
-            catch_up: How late a missed run may still be submitted, in seconds or as a `timedelta`.
+            overlap: The action to take if the previous run has not finished. By default, the run starts after that one.
+            catch_up: How late a missed run may still start, in seconds or as a `timedelta`. By default, there is no limit.
         """
         if (cron is None) == (every is None):
             raise TypeError('put_schedule() needs either cron or every, as in cron="30 2 * * *" or every=timedelta(minutes=5)')
         times = {"cron": cron} if every is None else {"every_ms": _to_ms(every, "every")}
-        options = {"timezone": str(timezone), "overlap": overlap, "catch_up_ms": _to_ms(catch_up, "catch_up")}
+        options: dict[str, Any] = {"timezone": str(timezone)}
+        if overlap is not None:
+            options["overlap"] = overlap
+        if catch_up is not None:
+            options["catch_up_ms"] = _to_ms(catch_up, "catch_up")
         return cast(
             "responses.ScheduleShown",
             await self._documents().put("schedules", name, {"task": spec_to_wire(spec, "put_schedule"), **times, **options}),
         )
 
     async def schedule(self, name: str) -> responses.ScheduleShown:
-        """Returns a schedule with `paused`, `next_at`, `last_at`, `last_task_id` and `last_error`.
+        """Returns a schedule with `paused`, `next_at`, `last_at`, `last_task_id`, `last_error`, `owed` and `dropped`.
 
         Raises:
             NotFoundError: The schedule does not exist.

@@ -762,12 +762,28 @@ class Client(SyncBase):
         """Sets whether the cluster requires access control of its nodes. Turn that off before you restart them without tokens."""
         return self._run(self.aio.require_access_control(required))
 
+    def confirm_directories(self) -> responses.DirectoriesConfirmed:
+        """Confirms that the nodes' data directories were moved and not copied, so that they delete from the bucket again."""
+        return self._run(self.aio.confirm_directories())
+
+    def confirm_restore(
+        self, *, keep_tokens: bool = False, nothing_ran: bool = False, dry_run: bool = False
+    ) -> responses.RestoreShown:
+        """Releases a cluster that was restored from a backup, and returns what that does (docs/operations/backup.md).
+
+        Args:
+            keep_tokens: Lets the backup's remaining tokens work again. Without it, they must have been revoked.
+            nothing_ran: Declares that the earlier cluster ran no task after the backup, so that no effect needs a decision.
+            dry_run: Leaves the cluster on hold.
+        """
+        return self._run(self.aio.confirm_restore(keep_tokens=keep_tokens, nothing_ran=nothing_ran, dry_run=dry_run))
+
     def snapshot(self) -> responses.Done:
         """Makes the responding node take a snapshot of its state."""
         return self._run(self.aio.snapshot())
 
     def verify(self, *, timeout_ms: int = 60000) -> responses.Verification:
-        """Makes every node recompute its state hash from all rows.
+        """Makes every node recompute its state hash from all rows, and check its blobs.
 
         Returns whether the hashes match in `agrees`, and the `nodes`.
         """
@@ -881,8 +897,8 @@ class Client(SyncBase):
         cron: str | None = None,
         every: float | timedelta | None = None,
         timezone: str = "UTC",
-        overlap: Literal["skip", "queue", "cancel"] = "skip",
-        catch_up: float | timedelta = 60,
+        overlap: Literal["skip", "queue", "cancel"] | None = None,
+        catch_up: float | timedelta | None = None,
     ) -> responses.ScheduleShown:
         """Creates or replaces a schedule, and returns it. A paused schedule stays paused.
 
@@ -892,15 +908,15 @@ class Client(SyncBase):
             cron: A cron expression, such as `30 2 * * *`. Pass either this or `every`.
             every: The interval, in seconds or as a `timedelta`.
             timezone: The IANA time zone of `cron`, such as `Europe/Berlin`.
-            overlap: The action to take if the previous run has not finished.
-            catch_up: How late a missed run may still be submitted, in seconds or as a `timedelta`.
+            overlap: The action to take if the previous run has not finished. By default, the run starts after that one.
+            catch_up: How late a missed run may still start, in seconds or as a `timedelta`. By default, there is no limit.
         """
         return self._run(
             self.aio.put_schedule(name, spec, cron=cron, every=every, timezone=timezone, overlap=overlap, catch_up=catch_up)
         )
 
     def schedule(self, name: str) -> responses.ScheduleShown:
-        """Returns a schedule with `paused`, `next_at`, `last_at`, `last_task_id` and `last_error`.
+        """Returns a schedule with `paused`, `next_at`, `last_at`, `last_task_id`, `last_error`, `owed` and `dropped`.
 
         Raises:
             NotFoundError: The schedule does not exist.

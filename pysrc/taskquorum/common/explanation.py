@@ -79,6 +79,7 @@ def explanation(known: Document, found: Document | None, revision: int, now: dat
         shown["why"] = f"{shown['why'].removesuffix('.')}. It was handed back because {known['handed_back']}"
     for problem in shown["pool_problems"]:
         shown["why"] = f"{shown['why'].removesuffix('.')}. The pool {problem['pool']!r} cannot start agents: {problem['message']}"
+    shown["why"] = known.get("hold", shown["why"])
     shown["would_run"] = _would_run(shown)
     return shown
 

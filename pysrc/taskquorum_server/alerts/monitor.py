@@ -37,6 +37,7 @@ from taskquorum_server.backlog.reading import Reading
 from taskquorum_server.http.disk import FREE_SHARE_MIN, Disk
 from taskquorum_server.http.lifetime import Lifetime
 from taskquorum_server.http.routing import Route
+from taskquorum_server.node import restore
 from taskquorum_server.node.node import Node
 from taskquorum_server.scheduling.policy_queries import PolicyQueries
 
@@ -55,6 +56,9 @@ UNPLACEABLE_QUERY_S: Final = 5.0
 SUSPECT: Final = "suspect"
 DOWN: Final = "down"
 DAMAGED: Final = "damaged"
+_MOVED: Final = (
+    "new place: this node's data directory was moved or copied. If it was moved, run `taskquorum cluster confirm-move`"
+)
 STATUSES: Final = ("healthy", "lagging", SUSPECT, DOWN, "draining", "drained", DAMAGED)
 
 
@@ -117,6 +121,8 @@ class AlertMonitor:
         """Returns the options whose files cannot be reloaded."""
         self.access_gap: Callable[[], str] = lambda: ""
         """Returns what keeps a cluster with access control from refusing strangers."""
+        self.has_moved: Callable[[], bool] = lambda: False
+        """Returns whether the node deletes nothing from its bucket, because its data directory may be a copy."""
         self.certificates = Ends({})
         self.expected: Sequence[str] = ()
         """Ids of the nodes listed in `--cluster`."""
@@ -139,6 +145,8 @@ class AlertMonitor:
         self._troubles = troubles.Troubles()
         self._handed_back = ""
         self._broad_tokens = BroadTokens(node.native)
+        self._is_held = False
+        self._retained_bytes_max = 0
         self._webhook_failure = ""
         self._statuses: Counter[str] = Counter()
         self._tasks: dict[str, int] = {}
@@ -176,6 +184,9 @@ class AlertMonitor:
             self._budget_questions = self._count_budget_questions()
             self._troubles = troubles.decode(self._node.native.troubles())
             self._broad_tokens.read_next_page()
+            self._is_held = restore.read(self._node.native.document).is_held
+            settings = msgspec.json.decode(self._node.native.document("settings", "", "")[1] or b"{}")
+            self._retained_bytes_max = settings.get("retention", {}).get("tasks_bytes_max", 0)
             task_id = self._unplaceable.handed_back
             placement = task_id and self._node.native.task_placement(task_id)[1]
             self._handed_back = msgspec.json.decode(placement or b"{}").get("handed_back", "")
@@ -312,6 +323,8 @@ class AlertMonitor:
             reload_failures=self.reload_failures(),
             access_gap=self.access_gap(),
             broad_tokens=self._broad_tokens.ids,
+            is_held=self._is_held,
+            retained_share=self._retained_bytes_max / self._disk.total_bytes if view.cluster_id and self._disk.total_bytes else 0,
         )
 
     def _unknown(self, view: _View) -> list[str]:
@@ -331,7 +344,8 @@ class AlertMonitor:
         return node.node_id == min((member.node_id for member in view.nodes if member.status != DOWN), default=node.node_id)
 
     def _alerts_of_node(self, view: _View, wall: datetime) -> list[Alert]:
-        return self._node_alerts.classify(view.alerts, view.fenced, view.writes_stopped, wall)
+        texts = [*view.alerts, _MOVED] if self.has_moved() else view.alerts
+        return self._node_alerts.classify(texts, view.fenced, view.writes_stopped, wall)
 
     def shown(self, text: bytes) -> list[Alert]:
         """Returns all firing alerts, including those reported in the node's JSON status `text`."""

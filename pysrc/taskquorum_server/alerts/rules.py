@@ -21,6 +21,7 @@ import msgspec
 from taskquorum.errors import ConfigError
 from taskquorum_server.alerts.troubles import ClosedQuotas, Troubles
 from taskquorum_server.backlog.reading import CRITICAL_SHARE, Reading
+from taskquorum_server.node.restore import ON_HOLD
 
 ELECTION_FAILURES: Final = "election_failures"
 ASSIGNMENT_LATENCY: Final = "assignment_latency"
@@ -48,20 +49,23 @@ SLOW_DISK: Final = "slow_disk"
 CLUSTER_MOVED: Final = "cluster_moved"
 CLUSTER_OPEN: Final = "cluster_open"
 TOKENS_READ_LOG: Final = "tokens_read_log"
+RESTORE_UNCONFIRMED: Final = "restore_unconfirmed"
+RETENTION_TOO_LARGE: Final = "retention_too_large"
+RETAINED_SHARE_MAX: Final = 0.75
 NAMES: Final = (
     ELECTION_FAILURES, ASSIGNMENT_LATENCY, NODE_FAILURES, STATE_INCONSISTENT, AVAILABILITY,
     DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
     TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, POLICY_FAILURES, WEBHOOK_FAILING, RELOAD_FAILING, MEMORY_FULL,
-    CLUSTER_OPEN, TOKENS_READ_LOG,
+    CLUSTER_OPEN, TOKENS_READ_LOG, RESTORE_UNCONFIRMED, RETENTION_TOO_LARGE,
 )  # fmt: skip
 PER_NODE: Final = frozenset({
     AVAILABILITY, DISK_FULL, OPEN_FILES, CERTIFICATE_END, UNKNOWN_MEMBERS, BLOBS_MISSING, NODE_TWIN, POLICY_FAILURES,
-    WEBHOOK_FAILING, RELOAD_FAILING, LOG_RELEASED, MEMORY_FULL,
+    WEBHOOK_FAILING, RELOAD_FAILING, LOG_RELEASED, MEMORY_FULL, RETENTION_TOO_LARGE,
 })  # fmt: skip
 """Alerts that each node sends about itself. A single node sends all other alerts for the whole cluster."""
 WARNINGS: Final = frozenset({
     ASSIGNMENT_LATENCY, NODE_FAILURES, OPEN_FILES, BLOBS_MISSING, TASKS_UNTAKEN, SCHEDULE_FAILURES, BUDGET_QUESTIONS,
-    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, WEBHOOK_FAILING, RELOAD_FAILING, TOKENS_READ_LOG,
+    TASK_FAILURES, TASKS_PARKED, QUOTA_CLOSED, WEBHOOK_FAILING, RELOAD_FAILING, TOKENS_READ_LOG, RETENTION_TOO_LARGE,
 })  # fmt: skip
 """Alerts with the severity "warning". All others are critical, unless their rule sets a severity."""
 WITHOUT_NAMES: Final = {
@@ -228,6 +232,10 @@ class Sample(NamedTuple):
     """What keeps a cluster with access control from refusing strangers, or "" if nothing does."""
     broad_tokens: Sequence[str] = ()
     """The tokens that can read the Raft log without the scope `log`."""
+    is_held: bool = False
+    """Whether the cluster waits for the confirmation of its restore."""
+    retained_share: float = 0
+    """The part of this node's disk that retention allows for finished tasks."""
 
 
 class _Window:
@@ -454,6 +462,15 @@ class Alerts:
         )
         yield RELOAD_FAILING, _Finding(lasted_s > limits.reload_failing_s, lasted_s, limits.reload_failing_s, text)
 
+        yield RESTORE_UNCONFIRMED, _Finding(sample.is_held, 1, 0, ON_HOLD)
+
+        text = (
+            f"finished tasks may take {sample.retained_share:.0%} of this node's disk. Lower retention.tasks_bytes_max to a "
+            "quarter of the disk with `taskquorum settings set`, or enlarge the disk."
+        )
+        is_too_large = sample.retained_share > RETAINED_SHARE_MAX
+        yield RETENTION_TOO_LARGE, _Finding(is_too_large, sample.retained_share, RETAINED_SHARE_MAX, text)
+
         yield CLUSTER_OPEN, _Finding(bool(sample.access_gap), 1, 0, sample.access_gap)
 
         text = (
@@ -470,7 +487,7 @@ class Alerts:
         text += sample.handed_back and f" One was handed back because {sample.handed_back}"
         yield TASKS_UNTAKEN, _Finding(lasted_s > self._limits.untaken_s, sample.untaken, 0, text)
 
-        text = f"{len(sample.schedules)} schedules failed to submit their tasks: {'; '.join(sample.schedules[:3])}"
+        text = f"{len(sample.schedules)} schedules have dropped runs: {'; '.join(sample.schedules[:3])}"
         yield SCHEDULE_FAILURES, _Finding(bool(sample.schedules), len(sample.schedules), 0, text)
 
         asking = sample.budget_questions
@@ -542,7 +559,7 @@ def quantile(share: float, buckets: Buckets) -> float:
 _NODE_ALERTS: Final = (
     (re.compile(r"clock of "), "clock_skew", "warning"),
     (re.compile(r"slow disk: "), SLOW_DISK, "warning"),
-    (re.compile(r"new addresses: "), CLUSTER_MOVED, "warning"),
+    (re.compile(r"new (addresses|place): "), CLUSTER_MOVED, "warning"),
     (re.compile(r"unfinished upgrade: "), "upgrade_unfinished", "warning"),
     (re.compile(r"log released: "), LOG_RELEASED, "warning"),
     (re.compile(r".* runs twice, with copies"), NODE_TWIN, "critical"),

@@ -30,6 +30,7 @@ from taskquorum_server.auth.access import (
 )
 from taskquorum_server.auth.browsers import Browsers
 from taskquorum_server.auth.sign_in_settings import SignInSettings
+from taskquorum_server.node import restore
 
 if TYPE_CHECKING:
     from taskquorum_server.settings.config import Config
@@ -258,6 +259,7 @@ class Authenticator:
                 grant = access.grant_from_document(entry.name, entry.digest, text)
                 if grant is None:
                     raise _unknown()
+                self._check_not_restored(revision)
                 entry.apply(grant)
                 entry.revision = revision
         elif entry.principal is _ADMIN.principal and not self._is_admin(entry.digest):
@@ -267,6 +269,15 @@ class Authenticator:
             raise _unknown()
         entry.fresh_until = self._clock() + min(FRESH_S, left_s)
         return True
+
+    def _check_not_restored(self, revision: int) -> None:
+        """A token from a backup may have been revoked since, so it works only once an administrator has kept it."""
+        restored = restore.read(self._document)
+        if restored.is_held and revision < restored.first_revision:
+            raise restore.unconfirmed(
+                "Until then, no token from the backup works. Use the token in a node's --admin-token-file, which `taskquorum "
+                "token recover` can create, or sign in"
+            )
 
     def _is_admin(self, digest: str) -> bool:
         # Compare against every admin token so that the timing does not reveal which one matched.

@@ -75,8 +75,8 @@ def restore(
 
     names = list(parse_cluster(cluster))
     _print(restore_backup(file, data_dir, node_id, names), {"data_dir": str(data_dir)}, json)
-    say("warning: ctx.fence and the list of revoked tokens go back to the time of the backup. Stop the old cluster and its")
-    say("agents, reset the fences that you have stored for unfinished tasks, and revoke those tokens again.")
+    say("Stop the earlier cluster and its agents, and start the new nodes. They stay on hold, and only serve reads, until you")
+    say("run `taskquorum cluster confirm-restore`.")
 
 
 def _print(manifest: Mapping[str, Any], more: Mapping[str, Any], json: bool) -> None:

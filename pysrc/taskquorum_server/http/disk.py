@@ -5,6 +5,7 @@ See invariants.md: full-disk-refuses-submits.
 
 from __future__ import annotations
 
+import os
 import shutil
 import time
 from collections.abc import Callable
@@ -18,10 +19,18 @@ CHECK_S: Final = 1.0
 """How long the free space is cached, to avoid a system call per request."""
 
 
+def total_bytes_at(path: Path) -> int:
+    """Returns the size of the file system that holds `path`, or that will hold it once it is created."""
+    existing = next(one for one in (path.absolute(), *path.absolute().parents) if os.path.exists(one))
+    return shutil.disk_usage(existing).total
+
+
 class Disk:
     """Reports the free space of the file system that holds `path`. The value is at most `CHECK_S` old."""
 
     def __init__(self, path: Path, clock: Callable[[], float] = time.monotonic) -> None:
+        self.total_bytes = 0
+        """The size of the file system at the last check."""
         self._path = path
         self._clock = clock
         self._checked_at = float("-inf")
@@ -33,6 +42,7 @@ class Disk:
         if now - self._checked_at >= CHECK_S:
             self._checked_at = now
             usage = shutil.disk_usage(self._path)
+            self.total_bytes = usage.total
             self._free_share = usage.free / usage.total if usage.total else 1.0
         return self._free_share
 

@@ -31,6 +31,7 @@ from taskquorum.errors import (
 )
 from taskquorum_server._native import Refusal
 from taskquorum_server.http import field_hints, rejection_text
+from taskquorum_server.node import restore
 from taskquorum_server.node.node import Outcome
 
 CONTENT_TYPE: Final = b"application/problem+json"
@@ -39,7 +40,7 @@ _TITLES: Final = {
     400: "Bad request", 401: "Unauthorized", 403: "Forbidden", 404: "Not found", 405: "Method not allowed",
     408: "Request timeout", 409: "Conflict", 410: "Gone",
     412: "Precondition failed", 413: "Content too large", 415: "Unsupported media type",
-    416: "Range not satisfiable", 422: "Not valid",
+    416: "Range not satisfiable", 422: "Not valid", 428: "Precondition required",
     429: "Too many requests", 431: "Header fields too large", 500: "Internal error", 501: "Not implemented",
     502: "Bad gateway", 503: "Unavailable", 505: "HTTP version not supported", 507: "Disk nearly full",
 }  # fmt: skip
@@ -278,6 +279,8 @@ def from_outcome(outcome: Outcome, field: str | None = None) -> ProblemError:
             )
         case Refusal.DISK_FULL:
             return StorageFullError(detail or "the disk is nearly full. Retry after space has been freed", retry_after_s=30)
+        case Refusal.RESTORE_UNCONFIRMED:
+            return restore.unconfirmed()
         case Refusal.WOULD_LOSE_QUORUM:
             return ConflictError(
                 detail or "this change would leave the cluster without a quorum. Bring more voters online first",

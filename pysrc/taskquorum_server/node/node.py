@@ -119,6 +119,8 @@ class Node:
         self.on_leader_known: Callable[[], None] = lambda: None
         """Called when a leader becomes known after a period without one."""
         self.on_elected: Callable[[], None] = lambda: None
+        self.writes_refused: Callable[[], ProblemError] | None = None
+        """If set, it returns the error for every proposal, and the node is not ready."""
         self.on_schedules_changed: Callable[[], None] = lambda: None
         """Called when a schedule has changed or fired."""
         self.on_blob: Callable[[str, str, int], None] = lambda tenant, sha256, create_revision: None
@@ -160,6 +162,9 @@ class Node:
         """Proposes commands and calls `then` with one outcome per command. Fails immediately if no leader is reachable."""
         if self.is_cut_off:
             failed(self._cut_off_problem())
+            return
+        if self.writes_refused is not None:
+            failed(self.writes_refused())
             return
         if turns.is_active():
             then = turns.continued(partial(guarded, then, failed))

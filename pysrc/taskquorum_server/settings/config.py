@@ -156,7 +156,7 @@ class Config:
             return "tokens"
         return "loopback" if self.http.loopback and self.raft.loopback else "insecure"
 
-    def to_native(self, http: str, demands: cluster_demands.Demands | None = None) -> bytes:
+    def to_native(self, http: str, demands: cluster_demands.Demands | None = None, disk_bytes: int = 0) -> bytes:
         """Returns the JSON configuration for `_native.Node`. `http` is the address at which clients can reach the node."""
         return json.dumps(
             {
@@ -169,6 +169,7 @@ class Config:
                 "raft_advertise": self.raft_advertise,
                 "http_address": http,
                 "has_bucket": bool(self.blob_bucket),
+                "disk_bytes": disk_bytes,
                 "cluster": [{"node_id": name, "address": address} for name, address in self.cluster.items()],
                 "access": cluster_demands.for_native(self.access == "tokens", self.peer_secret.splitlines(), demands),
                 **self._nodes_tls(),
@@ -263,11 +264,12 @@ def _is_http_url(url: str) -> bool:
 
 def check_secrets(text: str, option: str) -> None:
     """Raises ConfigError unless each line is a valid token or secret."""
-    if not all(len(secret) >= SECRET_MIN and _SECRET.fullmatch(secret) for secret in text.splitlines()):
-        raise ConfigError(
-            f"{option}: each line must have at least {SECRET_MIN} printable characters and no spaces. Generate one with "
-            "`openssl rand -hex 32`."
-        )
+    for secret in text.splitlines():
+        if len(secret) < SECRET_MIN or not _SECRET.fullmatch(secret) or not any(map(str.isalnum, secret)):
+            raise ConfigError(
+                f"{option}: each line must have at least {SECRET_MIN} printable characters and no spaces, and cannot be a "
+                "comment. Generate one with `openssl rand -hex 32`."
+            )
 
 
 def check_peer_secrets(text: str, admin_token: str) -> None:

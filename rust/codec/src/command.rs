@@ -292,7 +292,8 @@ impl Body {
     pub fn machine_version(&self) -> u32 {
         match self {
             Self::Expand(expand) if !expand.effects_in_doubt.is_empty() => crate::SAFE_DEFAULTS_VERSION,
-            Self::PutDocument(put) if put.kind() == crate::document::DocumentKind::Access => crate::SAFE_DEFAULTS_VERSION,
+            Self::PutDocument(put) if put.kind() >= crate::document::DocumentKind::Access => crate::SAFE_DEFAULTS_VERSION,
+            Self::FireSchedule(fire) if fire.overlap() == Overlap::Owe => crate::SAFE_DEFAULTS_VERSION,
             Self::AccountMemory(_) => crate::SAFE_DEFAULTS_VERSION,
             _ => MACHINE_VERSION_FLOOR,
         }
@@ -301,11 +302,13 @@ impl Body {
     /// Removes the optional fields that the given machine version does not support, so that newer agents and schedulers keep
     /// working during a rolling upgrade.
     pub fn adapt_to(&mut self, machine_version: u32) {
-        if let Self::Txn(txn) = self
-            && machine_version < crate::SAFE_DEFAULTS_VERSION
-        {
-            txn.sender.clear();
-            (txn.sender_epoch, txn.sender_step) = (0, 0);
+        if machine_version >= crate::SAFE_DEFAULTS_VERSION {
+            return;
+        }
+        match self {
+            Self::Txn(txn) => (txn.sender, txn.sender_epoch, txn.sender_step) = (Vec::new(), 0, 0),
+            Self::FireSchedule(fire) => fire.dropped = 0,
+            _ => {}
         }
     }
 

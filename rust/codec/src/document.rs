@@ -29,11 +29,13 @@ pub enum DocumentKind {
     Token = 5,
     /// What the cluster demands of its nodes' security settings. Only the HTTP layer interprets it. Added in machine version 15.
     Access = 6,
+    /// The [`Restore`] of a cluster that was restored from a backup. Added in machine version 15.
+    Restore = 7,
 }
 
 impl DocumentKind {
-    pub const ALL: [DocumentKind; 7] =
-        [Self::Settings, Self::Tenant, Self::Pause, Self::Template, Self::Schedule, Self::Token, Self::Access];
+    pub const ALL: [DocumentKind; 8] =
+        [Self::Settings, Self::Tenant, Self::Pause, Self::Template, Self::Schedule, Self::Token, Self::Access, Self::Restore];
 
     /// Returns the name used in commands and error messages.
     pub fn name(self) -> &'static str {
@@ -45,6 +47,7 @@ impl DocumentKind {
             Self::Schedule => "schedule",
             Self::Token => "token",
             Self::Access => "access",
+            Self::Restore => "restore",
         }
     }
 
@@ -62,6 +65,35 @@ pub struct Settings {
     pub shares: Shares<u64>,
     pub conflicts: Conflicts,
     pub currency: Currency,
+}
+
+/// What a cluster remembers about the backups from which it was restored. The default describes one that never was.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Restore {
+    /// True until an operator has confirmed the latest restore.
+    pub is_held: bool,
+    /// The wall time of the backup's last write.
+    pub backup_wall_us: u64,
+    /// The first revision of the restored cluster.
+    pub first_revision: u64,
+    /// A task that was submitted below this revision may have made any effect in the earlier cluster.
+    pub doubted_below_revision: u64,
+    /// Every new attempt has a higher epoch than this.
+    pub epoch_floor: u32,
+    /// The ids of the clusters from which this one descends, as in the cluster's status. Their clients may follow it.
+    pub earlier_cluster_ids: Vec<String>,
+    /// The wall times of each confirmed restore's backup and release, oldest first.
+    pub gaps: Vec<(u64, u64)>,
+}
+
+impl Restore {
+    /// Returns the wall time that lies `age_us` before `now_us`, if the time between a backup and its release does not count.
+    pub fn time_before(&self, now_us: u64, age_us: u64) -> u64 {
+        let skip =
+            |at: u64, &(from, until): &(u64, u64)| if at < until { at.saturating_sub(until.saturating_sub(from)) } else { at };
+        self.gaps.iter().rev().fold(now_us.saturating_sub(age_us), skip)
+    }
 }
 
 /// The code of the currency in which the cluster counts money. Amounts are never converted.
@@ -85,6 +117,11 @@ impl Settings {
         }
         let Ok(Given { shares }) = serde_json::from_slice(json) else { return false };
         shares.budgets.is_some_and(|budgets| budgets != Shares::<u64>::default().budgets || shares.automatic_budgets.is_none())
+    }
+
+    /// Returns whether `json` is a settings document that names a size limit for ended tasks.
+    pub fn sets_size_bound(json: &[u8]) -> bool {
+        serde_json::from_slice::<serde_json::Value>(json).is_ok_and(|given| given.pointer("/retention/tasks_bytes_max").is_some())
     }
 
     /// Returns whether `json` is a settings document whose size limit for ended tasks is lower than the default.

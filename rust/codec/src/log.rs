@@ -156,6 +156,9 @@ pub struct Bootstrap {
     /// before 0.9.0 created or forwarded this configuration.
     #[prost(uint32, tag = "5")]
     pub machine_version: u32,
+    /// The size of the disk of the node that chose this configuration. It is 0 below machine version 15.
+    #[prost(uint64, tag = "6")]
+    pub disk_bytes: u64,
 }
 
 /// Identifies a restored backup. All nodes must agree on it before they form a cluster from that backup.

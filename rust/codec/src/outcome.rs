@@ -96,6 +96,8 @@ pub enum Refusal {
     TooLarge = 80,
     /// 409: the state of a user's session does not allow the command. The API's error code comes from the outcome's [`Reason`].
     Conversation = 81,
+    /// 503 `restore_unconfirmed`: the cluster was restored from a backup, and no operator has released it yet.
+    RestoreUnconfirmed = 82,
 }
 
 /// The outcome of one command. Fields that do not apply to the command have their default values.

@@ -39,7 +39,7 @@ pub use crate::core::task_kind::TaskKind;
 pub use crate::core::usage::{Measure, StepMeasure, Usage};
 pub use crate::core::version::{CONSTRAINTS_VERSION, GROUPS_VERSION, MACHINE_VERSION};
 pub use crate::dispatch::load::LoadPath;
-pub use crate::dispatch::seed::{SEED_INDEX, SEED_REVISION_GAP, SEED_TERM};
+pub use crate::dispatch::seed::{SEED_INDEX, SEED_TERM, seed_revision};
 pub use admission::key_places::{KeyPlaces, KeyUser};
 pub use admission::protected_claims::WAITS_FOR_PROTECTION;
 pub use agents::agent::{AgentState, tasks_at_once};

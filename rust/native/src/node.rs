@@ -179,6 +179,10 @@ impl Node {
         serde_json::to_string(&self.handle()?.peer_access()).map_err(failed)
     }
 
+    fn strangers(&self) -> PyResult<Vec<String>> {
+        Ok(self.handle()?.strangers())
+    }
+
     fn backup(&self, py: Python<'_>) -> PyResult<Backup> {
         let handle = self.handle()?;
         released(py, || handle.backup()).map(Backup::from).map_err(failed)

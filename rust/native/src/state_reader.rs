@@ -149,6 +149,10 @@ impl StateReader {
         Ok(self.read(py, |rows| query::memory_standing(rows, id))?.1)
     }
 
+    fn task_tenants(&self, py: Python<'_>, after: &str, limit: usize) -> PyResult<Vec<String>> {
+        Ok(self.read(py, |rows| query::task_tenants(rows, after, limit))?.1)
+    }
+
     fn task_status(&self, py: Python<'_>, task_id: &[u8]) -> PyResult<(u64, i32, u32)> {
         let id = self::task_id(task_id)?;
         let (revision, found) = self.read(py, |rows| query::task_status(rows, id))?;

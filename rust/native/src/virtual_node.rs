@@ -92,8 +92,13 @@ impl VirtualNode {
     fn new(heartbeat_ms: u64) -> PyResult<Self> {
         let members = vec![BootstrapMember { node_id: NODE_ID.into(), raft_id: 1, address: "virtual:1".into() }];
         let state = MemoryState::new(&MemoryDisk::default());
-        let bootstrap =
-            Bootstrap { cluster_id: 1, members, wall_us: FIRST_WALL_US, seed: None, machine_version: machine::MACHINE_VERSION };
+        let bootstrap = Bootstrap {
+            cluster_id: 1,
+            members,
+            wall_us: FIRST_WALL_US,
+            machine_version: machine::MACHINE_VERSION,
+            ..Bootstrap::default()
+        };
         state.write_owned(Machine::bootstrap_rows(&bootstrap)).map_err(failed)?;
         let machine = Mutex::new(Machine::load(&*state.view()).map_err(failed)?);
         let feed = Feed::new(heartbeat_ms);

@@ -98,7 +98,7 @@ impl ApplyDriver {
                 report.looked = true;
                 report.due = self.machine.due(cluster_us, wall_us, DUE_MAX);
                 if forget > 0 {
-                    let limits = &self.machine.documents().settings().retention;
+                    let limits = &self.machine.retention_limits();
                     self.forgotten.set_time(cluster_us, wall_us.saturating_sub(doubted_us));
                     report.retention = self.machine.retention(rows, limits, forget, &mut self.forgotten)?;
                     report.is_retention_cut_short = self.forgotten.is_cut_short();
@@ -249,6 +249,7 @@ impl ApplyDriver {
             term: self.machine.applied_term(),
             revision: self.machine.revision(),
             cluster_us: self.machine.cluster_us(),
+            is_held: self.machine.is_held(),
             hash: self.machine.hash(),
             next_due_cluster_us,
             next_due_wall_us,

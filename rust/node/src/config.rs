@@ -23,6 +23,8 @@ pub struct Config {
     pub observer: bool,
     /// The initial state of the new cluster, if this node was restored from a backup.
     pub seed: Option<codec::log::Seed>,
+    /// The size of the disk that holds this node's data, or 0 if it is unknown.
+    pub disk_bytes: u64,
     /// A random number chosen at each process start. It identifies the commands that this process proposes and seeds every random
     /// choice.
     pub incarnation: u64,
@@ -77,6 +79,7 @@ impl Config {
             version: env!("CARGO_PKG_VERSION").into(),
             expected_nodes: Vec::new(),
             seed: None,
+            disk_bytes: 0,
             observer: false,
             incarnation,
             consensus: ConsensusConfig::default(),

@@ -84,6 +84,8 @@ pub struct Driver {
     transfers: Transfers,
     /// True once the process has begun to shut down. The node then stops expiring leases and locks.
     is_closing: bool,
+    /// True while a restored cluster is on hold, during which cluster time stands still.
+    is_held: bool,
     snapshots: Snapshots,
     known_leader: (u64, u64),
     /// True if the current leader has been announced with its node name. The name is unknown until this node has applied the log
@@ -119,6 +121,7 @@ impl Driver {
             heartbeats: LocalHeartbeats::default(),
             transfers: Transfers::default(),
             is_closing: false,
+            is_held: false,
             snapshots: Snapshots::default(),
             known_leader: (0, 0),
             leader_name_known: true,

@@ -151,6 +151,8 @@ pub struct AppliedReport {
     pub term: u64,
     pub revision: u64,
     pub cluster_us: u64,
+    /// True while a restored cluster is on hold.
+    pub is_held: bool,
     pub hash: [u8; 16],
     /// The state hash after each applied entry, for comparison with the peers' hashes.
     pub hashes: Vec<(u64, [u8; 16])>,

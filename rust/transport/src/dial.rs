@@ -124,13 +124,18 @@ impl Net {
     /// Returns the key of the connection's link, if that link is a probe.
     pub(crate) fn probe_of(&self, token: usize) -> Option<usize> {
         let Side::Dialed { link } = self.conns.get(&token)?.side else { return None };
-        (self.links.get(&link)?.purpose == Purpose::Probe).then_some(link)
+        (self.links.get(&link)?.purpose != Purpose::Messages).then_some(link)
     }
 
     /// Reports the response to a probe, and closes its connection.
     pub(crate) fn probed(&mut self, key: usize, hello: Hello, now: Instant) {
         let Some(link) = self.links.get_mut(&key) else { return };
-        if hello.node_id == link.node_id {
+        if hello.node_id == link.node_id && link.purpose == Purpose::Listed {
+            let is_stranger = hello.cluster_id != 0 && hello.cluster_id != self.hello.cluster_id;
+            let mut strangers = self.shared.strangers.lock();
+            strangers.remove(&hello.node_id);
+            strangers.extend(is_stranger.then_some(hello.node_id));
+        } else if hello.node_id == link.node_id {
             link.peer = Some(hello.clone());
             self.events.push_back(NetEvent::Probed { address: link.address.clone(), hello });
         }
@@ -151,7 +156,7 @@ impl Net {
     pub(crate) fn link_down(&mut self, key: usize, now: Instant, reason: String) {
         let Some(link) = self.links.get_mut(&key) else { return };
         let (streams, peer) = link.down(now);
-        let is_probe = link.purpose == Purpose::Probe;
+        let is_probe = link.purpose != Purpose::Messages;
         self.is_report_outdated = true;
         for token in streams {
             if let Some(mut conn) = self.conns.remove(&token) {

@@ -21,6 +21,8 @@ pub(crate) enum Purpose {
     Messages,
     /// The link closes after the peer's `Hello`, and is dialled again later.
     Probe,
+    /// Probes a node that the settings list but that gets no messages, to find out whether it belongs to another cluster.
+    Listed,
 }
 
 pub(crate) struct Link {

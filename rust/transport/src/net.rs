@@ -48,6 +48,8 @@ pub struct Net {
     pub(crate) tls: Option<Tls>,
     pub(crate) gate: Gate,
     pub(crate) is_report_outdated: bool,
+    /// The other nodes in the settings. It is empty for an observer.
+    listed: Vec<PeerAddress>,
     pub(crate) links: BTreeMap<usize, Link>,
     pub(crate) conns: BTreeMap<usize, Conn>,
     pub(crate) accepted: usize,
@@ -92,6 +94,7 @@ impl Net {
         let gate = Gate::new(&config.access, hello.cluster_id == 0);
         gate.describe(&mut hello);
         let handle = NetHandle { shared: shared.clone() };
+        let listed = if hello.duplex { Vec::new() } else { config.peers.clone() };
         let mut net = Self {
             poll,
             listener,
@@ -100,6 +103,7 @@ impl Net {
             tls: config.tls,
             gate,
             is_report_outdated: true,
+            listed,
             links: BTreeMap::new(),
             conns: BTreeMap::new(),
             accepted: 0,
@@ -208,7 +212,7 @@ impl Net {
         let requests = std::mem::take(&mut *self.shared.requests.lock());
         for request in requests {
             match request {
-                Request::Peers(peers) => self.set_links(Purpose::Messages, peers, now),
+                Request::Peers(peers) => self.set_peers(peers, now),
                 Request::Probes(probes) => self.set_links(Purpose::Probe, probes, now),
                 Request::Cluster(cluster_id) => self.set_cluster(cluster_id),
                 Request::Refuse(raft_id) => self.refuse(raft_id, now),
@@ -218,6 +222,12 @@ impl Net {
                 Request::Stop => self.stopping = true,
             }
         }
+    }
+
+    fn set_peers(&mut self, peers: Vec<PeerAddress>, now: Instant) {
+        let others = self.listed.iter().filter(|listed| peers.iter().all(|peer| peer.node_id != listed.node_id));
+        self.set_links(Purpose::Listed, others.cloned().collect(), now);
+        self.set_links(Purpose::Messages, peers, now);
     }
 
     fn set_links(&mut self, purpose: Purpose, peers: Vec<PeerAddress>, now: Instant) {

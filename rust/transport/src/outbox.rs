@@ -1,6 +1,6 @@
 //! The data that other threads share with the network thread: the send queues of connected peers, and control requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -105,6 +105,7 @@ pub(crate) struct Shared {
     pub(crate) counters: NetCounters,
     /// The time at which a duplicate Raft id was last seen, and a description of that conflict.
     pub(crate) twin: Mutex<Option<(Instant, String)>>,
+    pub(crate) strangers: Mutex<BTreeSet<String>>,
     /// The time and reason of the last refusal of a peer whose release is too old.
     pub(crate) old_peer: Mutex<Option<(Instant, String)>>,
     pub(crate) access: Mutex<AccessReport>,
@@ -120,6 +121,7 @@ impl Shared {
             requests: Mutex::default(),
             counters: NetCounters::default(),
             twin: Mutex::default(),
+            strangers: Mutex::default(),
             access: Mutex::default(),
             old_peer: Mutex::default(),
             waker,
@@ -236,6 +238,11 @@ impl NetHandle {
     /// and does not affect that node's other connections.
     pub fn set_probes(&self, probes: Vec<PeerAddress>) {
         self.shared.request(Request::Probes(probes));
+    }
+
+    /// Returns the nodes in the settings that belonged to another cluster when they last answered.
+    pub fn strangers(&self) -> Vec<String> {
+        self.shared.strangers.lock().iter().cloned().collect()
     }
 
     /// Sets this node's cluster id, and sends a new `Hello` to all connected peers.

@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from taskquorum.common.protocol import API_BASE
-from taskquorum.errors import ProblemError, UnavailableError
+from taskquorum.errors import ProblemError, StorageFullError
 from taskquorum_server.features.blobs.schema import DirectoriesConfirmed
 from taskquorum_server.features.blobs.service import NodeBlobs
 from taskquorum_server.http.call import Call
@@ -41,7 +41,7 @@ async def _confirm_own(blobs: NodeBlobs) -> None:
     try:
         await blobs.service.store.on_disk(blobs.service.home.confirm)
     except OSError as error:
-        raise UnavailableError(f"the move could not be recorded: {error}. Check the node's disk, and retry") from error
+        raise StorageFullError(f"the move could not be recorded: {error}. Check the node's disk, and retry") from error
 
 
 async def _pass_on(call: Call, nodes: list[dict[str, Any]], confirmed: DirectoriesConfirmed) -> None:

@@ -28,6 +28,8 @@ def readyz(call: Call, policy: PolicyQueries, disk: Disk, first_readiness: First
         raise UnavailableError(call.node.stopped or "the node has stopped. Check its log and restart it", code="stopped")
     if call.state.is_fenced:
         raise refusal(call.state)
+    if call.node.writes_refused is not None:
+        raise call.node.writes_refused()
     status = cluster_status(call.node)
     if status.get("leader") is None:
         waiting = status.get("waiting")

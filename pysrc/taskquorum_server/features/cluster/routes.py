@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from taskquorum_server.auth.permissions import READS, all_tenants
-from taskquorum_server.features.cluster import access_switch, answers, backup, handlers, members, schema, skip_time
+from taskquorum_server.features.cluster import access_switch, answers, backup, handlers, members, restore_hold, schema, skip_time
 from taskquorum_server.http import query
 from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.http.route_table import EVENTS, RESUMES, queries, route
@@ -63,6 +63,15 @@ ROUTES: Final = (
         "switch_access_control", "POST", "/cluster/access-control", access_switch.switch,
         "Set whether the cluster requires access control of its nodes (docs/operations/access.md)",
         "cluster", {200: answers.Done}, body=schema.AccessControlBody, body_required=True, permission=all_tenants("admin"),
+    ),
+    route(
+        "get_restore", "GET", "/cluster/restore", restore_hold.show, "Show what the release of a restored cluster will do",
+        "cluster", {200: restore_hold.RestoreShown}, permission=all_tenants("admin"),
+    ),
+    route(
+        "confirm_restore", "POST", "/cluster/confirm-restore", restore_hold.confirm,
+        "Release a cluster that was restored from a backup (docs/operations/backup.md)",
+        "cluster", {200: restore_hold.RestoreShown}, body=restore_hold.ConfirmRestoreBody, permission=all_tenants("admin"),
     ),
     route(
         "download_backup", "GET", "/cluster/backup", backup.backup,

@@ -44,20 +44,22 @@ class Retention(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
     `tasks` are finished tasks, `keys` are idempotency keys, `events` are the history that a watch can replay, `agents` are agents
     that were lost or have left, and `audits` are records of operators' requests. `sessions_ms` counts from the end of a
-    session's last turn. Without it, sessions are kept until they are deleted.
+    session's last turn. By default, sessions are kept until they are deleted.
+
+    In a request, a limit that is omitted stays as it is, and null resets it to its default.
     """
 
-    tasks_ms: Age | UnsetType = UNSET
-    tasks_max: Amount | UnsetType = UNSET
-    tasks_bytes_max: Amount | UnsetType = UNSET
-    keys_ms: Age | UnsetType = UNSET
-    keys_max: Amount | UnsetType = UNSET
-    events_ms: Age | UnsetType = UNSET
-    events_max: Amount | UnsetType = UNSET
-    agents_ms: Age | UnsetType = UNSET
-    audits_ms: Age | UnsetType = UNSET
-    audits_max: Amount | UnsetType = UNSET
-    sessions_ms: Age | UnsetType = UNSET
+    tasks_ms: Age | UnsetType | None = UNSET
+    tasks_max: Amount | UnsetType | None = UNSET
+    tasks_bytes_max: Amount | UnsetType | None = UNSET
+    keys_ms: Age | UnsetType | None = UNSET
+    keys_max: Amount | UnsetType | None = UNSET
+    events_ms: Age | UnsetType | None = UNSET
+    events_max: Amount | UnsetType | None = UNSET
+    agents_ms: Age | UnsetType | None = UNSET
+    audits_ms: Age | UnsetType | None = UNSET
+    audits_max: Amount | UnsetType | None = UNSET
+    sessions_ms: Age | UnsetType | None = UNSET
 
 
 class Limits(Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -104,10 +106,10 @@ class Conflicts(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class Settings(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """The cluster's settings. Omitted fields take their default values.
+    """The cluster's settings. Omitted fields take their default values, except that `retention` and `currency` stay as they are.
 
     `currency` is the code of the currency in which the cluster counts money. The default is `USD`. Changing it does not convert
-    existing limits or costs, so an omitted currency stays as it is. Only an empty body resets it.
+    existing limits or costs.
     """
 
     weights: Weights | UnsetType = UNSET
@@ -149,8 +151,9 @@ class Pause(Struct, forbid_unknown_fields=True, omit_defaults=True):
 class Schedule(Struct, forbid_unknown_fields=True):
     """Submits a task at recurring times.
 
-    Set exactly one of `cron` (five fields, or six with seconds first) and `every_ms` (counted from the Unix epoch). `overlap`
-    sets what happens if the previous task has not finished. `catch_up_ms` sets how late a missed run may still be started.
+    Set exactly one of `cron` (five fields, or six with seconds first) and `every_ms` (counted from the Unix epoch). A run that
+    cannot start on time is owed, and starts later. `overlap` sets what happens instead if the previous task has not finished,
+    and `catch_up_ms` how late a run may still start. `skip` together with 60000 is the same as omitting both.
     A schedule that is `paused` submits nothing. Without that field, it stays paused or active as it was.
     """
 
@@ -158,8 +161,8 @@ class Schedule(Struct, forbid_unknown_fields=True):
     cron: Annotated[str, Meta(min_length=1, max_length=255)] | None = None
     every_ms: Annotated[int, Meta(ge=100, le=TEN_YEARS_MS)] | None = None
     timezone: Annotated[str, Meta(min_length=1, max_length=64)] = "UTC"
-    overlap: Literal["skip", "queue", "cancel"] = "skip"
-    catch_up_ms: Age = 60_000
+    overlap: Literal["skip", "queue", "cancel"] | UnsetType = UNSET
+    catch_up_ms: Age | UnsetType = UNSET
     paused: bool | UnsetType = UNSET
 
 
@@ -195,8 +198,13 @@ class ScheduleShown(Schedule, kw_only=True):
     tenant: str
     next_at: datetime | None
     last_at: datetime | None
+    """The due time of the latest run that has started."""
     last_task_id: str | None
     last_error: str | None
-    """The reason why no task was submitted at `last_at`, or null."""
+    """The reason why the latest due time got no run, or why owed runs were dropped. Otherwise null."""
+    owed: list[datetime]
+    """The due times whose runs have yet to start, oldest first."""
+    dropped: int
+    """The number of due times that got no run."""
     version: int
     revision: int

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final
 
@@ -10,9 +9,7 @@ import msgspec
 
 from taskquorum.errors import ConflictError
 from taskquorum_server._native import StateReader
-from taskquorum_server.http import lists
-
-PAGE_ITEMS: Final = 1_000
+from taskquorum_server.features.documents.listing import all_documents
 
 
 class _Listed(msgspec.Struct):
@@ -22,7 +19,7 @@ class _Listed(msgspec.Struct):
     expires_at: datetime | None = None
 
 
-_decode: Final = msgspec.json.Decoder(list[_Listed]).decode
+_listed: Final = msgspec.json.Decoder(list[_Listed])
 
 
 def check_unused(state: StateReader, tenant: str) -> None:
@@ -31,9 +28,9 @@ def check_unused(state: StateReader, tenant: str) -> None:
     The error gives only their numbers, because the caller may lack the scope to list tokens.
     """
     now = datetime.now(UTC)
-    own_tokens = (token for token in _documents(state, "token", "") if token.tenant == tenant)
+    own_tokens = (token for token in all_documents(state, "token", "", _listed) if token.tenant == tenant)
     tokens = sum(token.expires_at is None or token.expires_at > now for token in own_tokens)
-    schedules = sum(1 for _ in _documents(state, "schedule", tenant))
+    schedules = sum(1 for _ in all_documents(state, "schedule", tenant, _listed))
     remaining = []
     steps = []
     if schedules:
@@ -52,15 +49,6 @@ def check_unused(state: StateReader, tenant: str) -> None:
             code="tenant_in_use",
             field="id",
         )
-
-
-def _documents(state: StateReader, kind: str, tenant: str) -> Iterator[_Listed]:
-    cursor = None
-    while True:
-        page = lists.page_reader(state.documents, {"kind": kind, "tenant": tenant}, PAGE_ITEMS, cursor, False)()
-        yield from _decode(page.items)
-        if (cursor := page.cursor) is None:
-            return
 
 
 def _counted(count: int, noun: str) -> str:

@@ -76,7 +76,7 @@ def _set_paused(call: Call, paused: bool) -> None:
 def run(call: Call, planning: NodeContext, room: Room) -> None:
     """Submits an extra run, even if the schedule is paused.
 
-    If the schedule's `overlap` is `skip`, the extra run is not skipped, but waits for the unfinished runs.
+    Unless the schedule's `overlap` is `cancel`, the extra run waits for the unfinished runs.
     """
     body = call.decode(_extra_run)
     room.check_submit(call.request.body)
@@ -90,8 +90,9 @@ def run(call: Call, planning: NodeContext, room: Room) -> None:
         nonlocal item
         item = normalize.submit(calendars.task_body(shown, shown.tenant, task_id), "", planning)
         assert isinstance(item.command, cmd.Submit)
+        overlap = "cancel" if shown.overlap == "cancel" else "queue"
         return cmd.FireSchedule(
-            shown.tenant, shown.id, shown.revision, due_us, 0, overlap=shown.overlap, submit=item.command, is_extra=True
+            shown.tenant, shown.id, shown.revision, due_us, 0, overlap=overlap, submit=item.command, is_extra=True
         )
 
     def applied(outcome: Outcome) -> None:

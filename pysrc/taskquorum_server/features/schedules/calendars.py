@@ -10,7 +10,9 @@ and runs in both repeated hours.
 
 from __future__ import annotations
 
+import itertools
 import uuid
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 from zoneinfo import ZoneInfo
@@ -26,6 +28,8 @@ from taskquorum_server.node.units import wall_us
 from taskquorum_server.process.turns import paced
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_SECOND_US: Final = 1_000_000
+_LOOK_BACK_US_MAX: Final = 400 * 86_400 * _SECOND_US
 _NAMESPACE: Final = uuid.UUID("6f0f5bd2-6c0b-5d67-9c4e-2f2f2f0b6a11")
 """The UUID namespace of task ids derived from a schedule and a due time. It must never change."""
 _SINGLE_USE_MEMBERS: Final = ("id", "idempotency_key", "not_before", "deadline")
@@ -55,21 +59,70 @@ def next_due_us(schedule: Schedule, after_us: int) -> int:
 
     Raises InvalidError for an invalid cron expression or an unknown time zone.
     """
+    return next(due_times_after(schedule, after_us), 0)
+
+
+def due_times_after(schedule: Schedule, after_us: int) -> Iterator[int]:
+    """Yields the due times after `after_us`, oldest first. Raises InvalidError like `next_due_us`."""
     if schedule.every_ms is not None:
-        step = schedule.every_ms * 1000
-        return (after_us // step + 1) * step
-    zone = zone_named(schedule.timezone)
-    after = (_EPOCH + timedelta(microseconds=after_us)).astimezone(zone)
+        step_us = schedule.every_ms * 1000
+        return itertools.count((after_us // step_us + 1) * step_us, step_us)
+    cron = schedule.cron or ""
+    start = (_EPOCH + timedelta(microseconds=after_us, minutes=-1)).astimezone(zone_named(schedule.timezone))
+    seconds = sorted(_parsed(cron, start).seconds)
+    # cronsim applies the rules for daylight saving time only to five fields, so the seconds are added afterwards.
+    minutes = _parsed(" ".join(cron.split()[-5:]), start)
+    moments = (wall_us(minute) + second * _SECOND_US for minute in minutes for second in seconds)
+    # When the clocks go back, an hour repeats, and the first matches may be in the past.
+    return (at for at in moments if at > after_us)
+
+
+def is_at_most_hourly(schedule: Schedule) -> bool:
+    """Returns whether the schedule has a cron expression that names a single time within the hour."""
+    if schedule.cron is None:
+        return False
+    parsed = _parsed(schedule.cron, _EPOCH)
+    return len(parsed.minutes) == len(parsed.seconds) == 1
+
+
+def _parsed(cron: str, start: datetime) -> CronSim:
     try:
-        # When clocks go back for daylight saving time, an hour repeats and the first match may be in the past. Skip such matches.
-        moments = (wall_us(moment) for moment in CronSim(schedule.cron or "", after))
-        return next((at for at in moments if at > after_us), 0)
+        return CronSim(cron, start)
     except CronSimError as error:
         raise InvalidError(
-            f"{schedule.cron!r} is not a cron expression: {error}. Use five fields (minute, hour, day, month, weekday), "
+            f"{cron!r} is not a cron expression: {error}. Use five fields (minute, hour, day, month, weekday), "
             "such as '30 2 * * *'",
             field="/cron",
         ) from None
+
+
+def due_times_until(schedule: Schedule, until_us: int) -> Iterator[int]:
+    """Yields the due times up to and including `until_us`, newest first. It stops at a gap of more than 400 days."""
+    if schedule.every_ms is not None:
+        step_us = schedule.every_ms * 1000
+        yield from range(until_us // step_us * step_us, 0, -step_us)
+        return
+    gap_us = _SECOND_US
+    while (due_us := _latest_due_us(schedule, until_us, gap_us)) is not None:
+        yield due_us
+        gap_us = max(until_us - due_us + _SECOND_US, _SECOND_US)
+        until_us = due_us - 1
+
+
+def _latest_due_us(schedule: Schedule, until_us: int, gap_us: int) -> int | None:
+    """Searches with `next_due_us`, so that daylight saving time is handled as when the schedule fired. `gap_us` is a guess."""
+    while not 0 < (found := next_due_us(schedule, until_us - gap_us)) <= until_us:
+        if gap_us > _LOOK_BACK_US_MAX:
+            return None
+        gap_us *= 4
+    while 0 < (following := next_due_us(schedule, found)) <= until_us:
+        middle = (following + until_us) // 2
+        if 0 < (later := next_due_us(schedule, middle)) <= until_us:
+            found = later
+        else:
+            found = following
+            until_us = middle
+    return found
 
 
 def task_id(tenant: str, name: str, due_us: int) -> str:

@@ -38,6 +38,7 @@ class Due(msgspec.Struct):
     revision: int
     due_us: int
     schedule: Schedule
+    owed_us: list[int] = []
 
 
 class _Listed(msgspec.Struct):
@@ -47,6 +48,7 @@ class _Listed(msgspec.Struct):
     due_us: int
     schedule: Schedule | None = None
     """None for a large schedule, which is listed without its content and must be read separately."""
+    owed_us: list[int] = []
 
 
 class _Stored(msgspec.Struct):
@@ -75,7 +77,12 @@ def read_listed(native: StateReader, text: bytes) -> Iterator[Due]:
             if stored is None:
                 continue
             schedule = _decode_schedule(stored)
-        yield Due(item.tenant, item.name, item.revision, item.due_us, schedule)
+        yield Due(item.tenant, item.name, item.revision, item.due_us, schedule, item.owed_us)
+
+
+def due_until(native: StateReader, until_us: int) -> Iterator[Due]:
+    """Yields all schedules that are due at that time."""
+    return read_listed(native, native.due_schedules(until_us, SCHEDULES_MAX)[0])
 
 
 def correct_due_times(native: StateReader, now_us: int) -> list[cmd.FireSchedule]:
@@ -84,7 +91,7 @@ def correct_due_times(native: StateReader, now_us: int) -> list[cmd.FireSchedule
     This can take up to a second, so do not call it on the event loop's thread.
     """
     corrections: list[cmd.FireSchedule] = []
-    for item in read_listed(native, native.due_schedules(_NO_LIMIT_US, SCHEDULES_MAX)[0]):
+    for item in due_until(native, _NO_LIMIT_US):
         if item.due_us <= now_us:
             continue
         try:
@@ -94,9 +101,7 @@ def correct_due_times(native: StateReader, now_us: int) -> list[cmd.FireSchedule
         except ProblemError:  # `ScheduleRunner` reports the error when the schedule is due.
             continue
         if 0 < correct_us < item.due_us:
-            corrections.append(
-                cmd.FireSchedule(item.tenant, item.name, item.revision, item.due_us, correct_us, overlap=item.schedule.overlap)
-            )
+            corrections.append(cmd.FireSchedule(item.tenant, item.name, item.revision, item.due_us, correct_us))
     return corrections if corrections and _clock_agrees(native) else []
 
 

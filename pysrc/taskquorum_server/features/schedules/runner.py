@@ -20,9 +20,9 @@ from typing import Final
 import msgspec
 
 from taskquorum.common.ids import new_task_id
+from taskquorum.common.protocol import SAFE_DEFAULTS_VERSION
 from taskquorum.errors import ProblemError
 from taskquorum_server._native import Refusal
-from taskquorum_server.features.schedules import calendars
 from taskquorum_server.features.schedules.due_times import (
     Due,
     correct_due_times,
@@ -30,10 +30,11 @@ from taskquorum_server.features.schedules.due_times import (
     last_error,
     read_listed,
 )
-from taskquorum_server.features.tasks import normalize
+from taskquorum_server.features.schedules.firings import Circumstances, describe, firing
 from taskquorum_server.features.tasks.decompose import PlanningContext
 from taskquorum_server.http import problems
 from taskquorum_server.node import commands as cmd
+from taskquorum_server.node import restore
 from taskquorum_server.node.node import Node, Outcome
 from taskquorum_server.process import turns
 from taskquorum_server.process.timers import RepeatingTimer
@@ -45,18 +46,12 @@ SCHEDULES_FIRED_MAX: Final = 100
 FIRED_TASKS_MAX: Final = 2_000
 FIRED_BYTES_MAX: Final = 2 << 20
 """No more schedules are added to a proposal once it has FIRED_TASKS_MAX tasks, or this many bytes of schedules and commands."""
-LATE_MS: Final = 10_000
-"""A scheduled run that is less than this late is always started, whatever its `catch_up_ms`, because a leader change can take
-that long.
-"""
 CLOCK_CHECK_S: Final = 60.0
 """Maximum time between reads of the wall clock. The timer uses monotonic time and would not notice that the clock was changed."""
 RETRY_S: Final = 1.0
 """Delay before a failed proposal is retried."""
 CLOCK_SET_US: Final = 1_000_000
 """If the wall clock falls this far behind the monotonic clock, it is assumed to have been set back."""
-ERROR_MAX: Final = 1_000
-"""Maximum length, in characters, of a schedule's stored error."""
 _STALE: Final = (Refusal.STALE_TERM, Refusal.STALE_READ)
 """Rejections which mean that the schedule was changed or fired in the meantime."""
 
@@ -108,7 +103,7 @@ class ScheduleRunner:
         """Moves or stops the timer only after the reads have succeeded, so that it retries them otherwise."""
         if not self._node.is_leader:
             self._clock_us = None
-        if self._proposed or self._stopped or not self._node.is_leader:
+        if self._proposed or self._stopped or not self._node.is_leader or restore.read(self._node.native.document).is_held:
             self._timer.stop()
             return
         now_us = self._now_us()
@@ -118,12 +113,17 @@ class ScheduleRunner:
             self._timer.run_in(RETRY_S)
         elif text != b"[]":
             due = read_listed(self._node.native, text)
+            now = self._circumstances(now_us)
             self._timer.stop()
-            self._fire_in_turns((item, _fire(item, now_us, True, self._context)) for item in due)
+            self._fire_in_turns((item, firing(item, now)) for item in due)
         elif next_us:
             self._timer.run_in(min(CLOCK_CHECK_S, (next_us - now_us) / 1e6))
         else:
             self._timer.stop()
+
+    def _circumstances(self, now_us: int) -> Circumstances:
+        released_us = restore.read(self._node.native.document).released_us
+        return Circumstances(now_us, released_us, self._node.has_machine_version(SAFE_DEFAULTS_VERSION), self._context)
 
     def stop(self) -> None:
         self._stopped = True
@@ -202,9 +202,9 @@ class ScheduleRunner:
         def on_outcomes(outcomes: Sequence[Outcome]) -> None:
             self._proposed = False
             refused = [(item, outcome) for item, outcome in zip(due, outcomes, strict=True) if _refused(item, outcome)]
-            for item, firing, outcome in zip(due, firings, outcomes, strict=True):
+            for item, command, outcome in zip(due, firings, outcomes, strict=True):
                 if not outcome.refusal:
-                    self._record_result(item, firing)
+                    self._record_result(item, command)
             if refused:
                 self._fire_in_turns(((item, fire_again(item, outcome)) for item, outcome in refused), False)
             else:
@@ -213,8 +213,8 @@ class ScheduleRunner:
         def fire_again(item: Due, outcome: Outcome) -> cmd.FireSchedule:
             # The task's id is derived from the schedule and the due time, so a client may already have used it. In that case,
             # submit once more with a random id. After any other rejection, skip this run.
-            submit = is_first and outcome.refusal == Refusal.EXISTS
-            return _fire(item, self._now_us(), submit, self._context, new_task_id(), _reason(outcome))
+            is_id_taken = is_first and outcome.refusal == Refusal.EXISTS
+            return firing(item, self._circumstances(self._now_us()), new_task_id(), "" if is_id_taken else _reason(outcome))
 
         def failed(problem: ProblemError) -> None:
             self._proposed = False
@@ -224,10 +224,10 @@ class ScheduleRunner:
 
         self._node.propose(firings, on_outcomes, failed)
 
-    def _record_result(self, item: Due, firing: cmd.FireSchedule) -> None:
-        if firing.error:
-            self._failing[item.tenant, item.name] = (item.revision, firing.error)
-        elif firing.submit is not None:
+    def _record_result(self, item: Due, command: cmd.FireSchedule) -> None:
+        if command.error:
+            self._failing[item.tenant, item.name] = (item.revision, command.error)
+        elif command.submit is not None and not item.owed_us:
             self._failing.pop((item.tenant, item.name), None)
 
 
@@ -236,10 +236,10 @@ def _one_proposal(prepared: Iterable[tuple[Due, cmd.FireSchedule]]) -> tuple[lis
     due: list[Due] = []
     firings: list[cmd.FireSchedule] = []
     tasks = size = 0
-    for item, firing in turns.paced(prepared):
+    for item, command in turns.paced(prepared):
         due.append(item)
-        firings.append(firing)
-        specs = () if firing.submit is None else firing.submit.tasks
+        firings.append(command)
+        specs = () if command.submit is None else command.submit.tasks
         tasks += len(specs)
         size += len(item.schedule.task) + sum(len(msgspec.json.encode(spec)) for spec in turns.paced(specs))
         if tasks >= FIRED_TASKS_MAX or size >= FIRED_BYTES_MAX:
@@ -259,38 +259,4 @@ def _refused(item: Due, outcome: Outcome) -> bool:
 
 
 def _reason(outcome: Outcome) -> str:
-    return _describe(problems.from_outcome(outcome))
-
-
-def _describe(problem: ProblemError) -> str:
-    return f"{problem.code}: {problem.detail}"[:ERROR_MAX]
-
-
-def _fire(
-    item: Due, now_us: int, submit: bool, context: PlanningContext | None, task_id: str | None = None, refusal: str = ""
-) -> cmd.FireSchedule:
-    """Builds the command that runs a schedule for its current due time and sets the next one.
-
-    Due times that are too far in the past are skipped without submitting a task. `task_id` overrides the id derived from the due
-    time. `refusal` is the reason why an earlier try to submit the task was rejected.
-    """
-    schedule = item.schedule
-    oldest_us = now_us - max(schedule.catch_up_ms, LATE_MS) * 1000
-    command = cmd.FireSchedule(
-        item.tenant, item.name, item.revision, item.due_us, 0, overlap=schedule.overlap, error="" if submit else refusal
-    )
-    try:
-        command.next_wall_us = calendars.next_due_us(schedule, max(item.due_us, oldest_us - 1))
-        if submit and item.due_us >= oldest_us:
-            own_id = task_id or calendars.task_id(item.tenant, item.name, item.due_us)
-            submit_command = normalize.submit(calendars.task_body(schedule, item.tenant, own_id), "", context).command
-            assert isinstance(submit_command, cmd.Submit)
-            command.submit = submit_command
-    # The stored schedule can become invalid, for example if its template was deleted, or if it was validated by an earlier
-    # release or against another time zone database.
-    except ProblemError as problem:
-        command.error = _describe(problem)
-        LOG.error(
-            "schedule %s (tenant %s) skipped a run because its task could not be built: %s", item.name, item.tenant, command.error
-        )
-    return command
+    return describe(problems.from_outcome(outcome))

@@ -14,7 +14,7 @@ import msgspec
 
 from taskquorum.common.explanation import explanation
 from taskquorum.common.ids import uuid_bytes
-from taskquorum.common.protocol import API_BASE, DEFAULT_TENANT, SETTLED_STATUSES
+from taskquorum.common.protocol import API_BASE, DEFAULT_TENANT, END_STATUSES, SETTLED_STATUSES
 from taskquorum_server.auth import tenancy
 from taskquorum_server.auth.permissions import LOOKS, READS, SUBMITS, own_tenant
 from taskquorum_server.backlog.room import Room
@@ -35,6 +35,7 @@ from taskquorum_server.http.caller import Caller, until
 from taskquorum_server.http.lists import Page
 from taskquorum_server.http.tracing import Tracing
 from taskquorum_server.node import commands as cmd
+from taskquorum_server.node import restore
 from taskquorum_server.scheduling.policy_queries import PolicyQueries
 
 CANCELS: Final = own_tenant("submit", "operate")
@@ -194,6 +195,8 @@ class TaskOperations:
             known = msgspec.json.decode(text)
             if known["status"] == "failed":
                 known["failure"] = causes.describe_failure(state, raw)
+            if known["status"] not in END_STATUSES and restore.read(state.document).is_held:
+                known["hold"] = restore.ON_HOLD
             if known["instead_of"] is not None:
                 _, settings, _ = state.document("settings", "", "")
                 known["weights"] = msgspec.json.decode(settings or b"{}").get("weights")

@@ -361,6 +361,9 @@ class FireSchedule(Command):
     submit: Submit | None = None
     error: str = ""
     is_extra: bool = False
+    dropped: int = 0
+    owed_wall_us: Sequence[int] = []
+    first_owed_wall_us: int = 0
 
 
 class GrantLease(Command):

@@ -78,6 +78,15 @@ pub struct FireSchedule {
     /// True for an extra run that an operator has requested. It can have any `due_wall_us`, and does not move the next due time.
     #[prost(bool, tag = "9")]
     pub is_extra: bool,
+    /// Number of due times that get no run. Added in machine version 15, like the next two fields.
+    #[prost(uint64, tag = "10")]
+    pub dropped: u64,
+    /// With [`Overlap::Owe`], the due times that the schedule now owes, oldest first. `submit` is the run of the first one.
+    #[prost(uint64, repeated, tag = "11")]
+    pub owed_wall_us: Vec<u64>,
+    /// With [`Overlap::Owe`], the first owed time that the proposer read, or 0. The command is rejected if that has changed.
+    #[prost(uint64, tag = "12")]
+    pub first_owed_wall_us: u64,
 }
 
 /// What a schedule does when it is due while its previous task has not ended.
@@ -91,4 +100,6 @@ pub enum Overlap {
     Queue = 1,
     /// The previous task is cancelled, and the new one waits until it has stopped.
     Cancel = 2,
+    /// The new task is submitted when the previous one has ended. Added in machine version 15.
+    Owe = 3,
 }

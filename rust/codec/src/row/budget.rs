@@ -121,6 +121,22 @@ pub struct Spending {
     /// that was charged instead is included.
     #[prost(message, repeated, tag = "2")]
     pub past_cost: Vec<Amount>,
+    /// The cost of the descendants that have been deleted. Added in machine version 15.
+    #[prost(message, repeated, tag = "3")]
+    pub deleted_cost: Vec<Amount>,
+}
+
+impl super::TaskRow {
+    /// Returns the amounts that all attempts and steps of the task have cost. A unit can occur more than once.
+    pub fn own_cost(&self) -> impl Iterator<Item = &Amount> {
+        let past = self.spending.iter().flat_map(|spending| &spending.past_cost);
+        self.cost.iter().chain(past).chain(self.steps.iter().flat_map(|steps| &steps.spent))
+    }
+
+    /// Returns the cost of the task's deleted descendants.
+    pub fn deleted_cost(&self) -> impl Iterator<Item = &Amount> {
+        self.spending.iter().flat_map(|spending| &spending.deleted_cost)
+    }
 }
 
 /// The id of a budget. It is either the name of a budget that a user created, or the generated id of the internal budget that

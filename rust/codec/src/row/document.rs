@@ -28,4 +28,20 @@ pub struct DocumentRow {
     /// True if the document is a schedule that has been paused. It then has no next due time.
     #[prost(bool, tag = "9")]
     pub paused: bool,
+    /// The due times for which a schedule has yet to start a run, oldest first. Added in machine version 15, like the next fields.
+    #[prost(uint64, repeated, tag = "10")]
+    pub owed_wall_us: Vec<u64>,
+    /// True while the owed runs wait for an unfinished one.
+    #[prost(bool, tag = "11")]
+    pub awaits_run: bool,
+    /// Number of due times that got no run.
+    #[prost(uint64, tag = "12")]
+    pub dropped: u64,
+}
+
+impl DocumentRow {
+    /// Returns the wall time from which a schedule must be fired, or 0 for never.
+    pub fn due_wall_us(&self) -> u64 {
+        self.owed_wall_us.first().copied().filter(|_| !self.awaits_run).unwrap_or(self.next_wall_us)
+    }
 }

@@ -348,9 +348,18 @@ pub struct MetaRow {
     /// The first revision after the cluster was restored from a backup, or 0. Earlier revisions belong to the old cluster.
     #[prost(uint64, tag = "200")]
     pub restored_revision: u64,
+    /// The size of the disk on which the cluster was created, or 0 if that happened before machine version 15.
+    #[prost(uint64, tag = "201")]
+    pub disk_bytes: u64,
 }
 
 impl MetaRow {
+    /// Returns the size limit for ended tasks that applies unless the settings name one.
+    pub fn default_tasks_bytes_max(&self) -> u64 {
+        let highest = crate::document::Retention::default().tasks_bytes_max;
+        if self.disk_bytes == 0 { highest } else { highest.min(self.disk_bytes / 4) }
+    }
+
     /// Returns the oldest revision from which a watch can continue. A watcher of the cluster from before a restore may have seen
     /// changes that the backup lacks, so it must read the state again.
     pub fn oldest_event_revision(&self) -> u64 {

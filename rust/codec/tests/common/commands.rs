@@ -301,6 +301,9 @@ fn documents() -> Vec<Body> {
             condition: Some(KeyCondition::Absent(true)),
         }),
         Body::FireSchedule(FireSchedule {
+            dropped: 0,
+            owed_wall_us: Vec::new(),
+            first_owed_wall_us: 0,
             tenant: text("default"),
             name: text("nightly"),
             revision: 3,

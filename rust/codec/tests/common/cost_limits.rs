@@ -13,7 +13,11 @@ pub fn limited_tasks() -> Vec<TaskSpec> {
 }
 
 pub fn samples() -> Vec<Sample> {
-    let spending = Spending { cost_limits: vec![BudgetId::of_task(codec::TaskId([1; 16]))], past_cost: vec![amount()] };
+    let spending = Spending {
+        cost_limits: vec![BudgetId::of_task(codec::TaskId([1; 16]))],
+        past_cost: vec![amount()],
+        ..Spending::default()
+    };
     let submit = Body::Submit(Submit { tasks: limited_tasks(), ..Submit::default() });
     vec![
         row_sample("task_spending", TaskRow { spending: Some(spending.into()), ..TaskRow::default() }),

@@ -7,7 +7,7 @@ use super::sample::*;
 
 pub fn log_samples() -> Vec<Sample> {
     let member = BootstrapMember { node_id: text("node-1"), raft_id: 2, address: text("host:5000") };
-    let bootstrap = Bootstrap { cluster_id: 1, members: vec![member], wall_us: 3, seed: None, machine_version: 0 };
+    let bootstrap = Bootstrap { cluster_id: 1, members: vec![member], wall_us: 3, ..Bootstrap::default() };
     let identity =
         Identity { raft_id: 1, node_id: text("node-1"), cluster_id: 3, bootstrap: Some(bootstrap), ..Identity::default() };
     let retired =

@@ -88,7 +88,7 @@ fn peer_bodies() -> Vec<(&'static str, PeerBody)> {
     let retired = Hello { retired: vec![2, 0], damaged: text("log: checksum"), ..hello.clone() };
     let resumable = SnapshotOffer { resumable: true, ..offer.clone() };
     let resume = SnapshotResume { transfer: 1, file: 2, offset: 3, crc32c: 4 };
-    let bootstrap = Bootstrap { cluster_id: 1, members: vec![], wall_us: 3, seed: None, machine_version: 0 };
+    let bootstrap = Bootstrap { cluster_id: 1, members: vec![], wall_us: 3, ..Bootstrap::default() };
     let seed = Seed { digest: id(5), revision: 6, cluster_us: 7, hash: id(8) };
     let seeded = Bootstrap { seed: Some(seed), ..bootstrap.clone() };
     let met = BootstrapMember { node_id: text("node-1"), raft_id: 2, address: text("host:5000") };

@@ -195,6 +195,7 @@ fn meta_row() -> MetaRow {
         audits: 0,
         groups_from: 0,
         restored_revision: 0,
+        disk_bytes: 0,
     }
 }
 
@@ -368,6 +369,9 @@ fn scheduling_samples() -> Vec<Sample> {
 fn shared_samples() -> Vec<Sample> {
     let proposer = ProposerRow { node_id: text("node-1"), resolved_below: 2, opened_revision: 3, retired: true };
     let document = DocumentRow {
+        owed_wall_us: Vec::new(),
+        awaits_run: false,
+        dropped: 0,
         value: b"{}".to_vec(),
         revision: 2,
         create_revision: 3,

@@ -39,12 +39,24 @@ fn task_with_memory_entries() -> TaskRow {
     TaskRow { memory: Some(MemoryEntries { admission, wait, is_holder: true }.into()), ..TaskRow::default() }
 }
 
+pub fn owed_runs() -> Body {
+    let overlap = Overlap::Owe as i32;
+    Body::FireSchedule(FireSchedule {
+        overlap,
+        dropped: 1,
+        owed_wall_us: vec![2, 3],
+        first_owed_wall_us: 2,
+        ..FireSchedule::default()
+    })
+}
+
 pub fn samples() -> Vec<Sample> {
     let names = vec![EffectName { name: text("pay"), key_marks: vec![1, 2], ..EffectName::default() }];
     let effects = UnlistedEffects { in_doubt: EffectSet { names, has_all: false }, ..UnlistedEffects::default() };
     let dialogue = Dialogue { change: text("changed"), times_outdated: 2, ..Dialogue::default() };
     let question = AskedQuestion { change: text("changed"), ..AskedQuestion::default() };
     let hello = Hello { has_access_control: true, demands_access_control: true, demands_proof: true, ..Hello::default() };
+    let spending = Spending { deleted_cost: vec![Amount::default()], ..Spending::default() };
     let peer_sample = |name, body| frame_sample(name, FrameKind::Peer, PeerMessage { body: Some(body) });
     vec![
         peer_sample("peer_hello_with_demands", PeerBody::Hello(hello)),
@@ -52,6 +64,13 @@ pub fn samples() -> Vec<Sample> {
         peer_sample("peer_proof", PeerBody::Proof(Proof { tags: vec![vec![2; 32]] })),
         frame_sample("command_expand_effects_in_doubt", FrameKind::EntryPayload, entry(expansion_with_doubts())),
         frame_sample("command_txn_of_attempt", FrameKind::EntryPayload, entry(write_of_attempt())),
+        frame_sample("command_fire_schedule_owed", FrameKind::EntryPayload, entry(owed_runs())),
+        row_sample(
+            "document_owed",
+            DocumentRow { owed_wall_us: vec![1], awaits_run: true, dropped: 2, ..DocumentRow::default() },
+        ),
+        row_sample("meta_disk", MetaRow { disk_bytes: 1, ..MetaRow::default() }),
+        row_sample("task_deleted_cost", TaskRow { spending: Some(spending.into()), ..TaskRow::default() }),
         row_sample("task_memory_entries", task_with_memory_entries()),
         row_sample("task_checked_writes", task_with_checked_writes()),
         row_sample("task_effect_key_marks", TaskRow { effects: Some(effects.into()), ..TaskRow::default() }),

@@ -67,19 +67,24 @@ impl ApplyContext<'_> {
         self.admission.runs.ended.extend(run.map(|run| (run, id)));
     }
 
-    /// Sets the timer of each schedule whose first run the command may have finished while another one waits.
-    pub(crate) fn wake_next_runs(&mut self) {
+    /// Sets the timer of each schedule whose first run the command may have finished while another one waits or is owed.
+    pub(crate) fn wake_next_runs(&mut self) -> ApplyResult {
         if self.admission.runs.ended.is_empty() {
-            return;
+            return Ok(());
         }
         let RunEdits { ended, has_new_waiter } = std::mem::take(&mut self.admission.runs);
         for schedule in ended.iter().map(|(run, _)| &run.schedule).collect::<BTreeSet<_>>() {
             let first = self.machine.runs_of(schedule).next().map(|(run, _)| run);
             let remaining = self.machine.runs_of(schedule).find(|entry| !ended.contains(entry));
-            if remaining.map_or(has_new_waiter, |(run, _)| Some(run) != first) {
+            let has_next = match remaining {
+                Some((run, _)) => Some(run) != first,
+                None => has_new_waiter || self.schedule_awaiting_run(schedule)?.is_some(),
+            };
+            if has_next {
                 self.set_run_timer(schedule);
             }
         }
+        Ok(())
     }
 
     fn set_run_timer(&mut self, schedule: &[u8]) {
@@ -87,10 +92,13 @@ impl ApplyContext<'_> {
         self.state.upsert([TIMER, schedule].concat(), AdmissionBacklogRow { since_cluster_us });
     }
 
-    /// Unblocks the tasks of a schedule's first run.
+    /// Unblocks the tasks of a schedule's first run, or makes an owed run due if there is none.
     pub(super) fn start_first_run(&mut self, schedule: &[u8]) -> ApplyResult {
         let machine = self.machine;
         let first = machine.runs_of(schedule).next().map(|(run, _)| run);
+        if first.is_none() {
+            return self.stop_awaiting_run(schedule);
+        }
         for &(_, id) in machine.runs_of(schedule).take_while(|(run, _)| Some(run) == first) {
             if self.has_had_its_portion() {
                 self.set_run_timer(schedule);

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use codec::command::{DeleteDocument, PutDocument};
-use codec::document::{DocumentKind, Pause, Settings, Tenant, Weights};
+use codec::document::{DocumentKind, Pause, Restore, Settings, Tenant, Weights};
 use codec::row::{self, Cf, DocumentRow, KeyRow, TaskRow, index, key};
 use codec::{Outcome, Refusal};
 
@@ -22,6 +22,8 @@ use crate::state::key::{check, with_row};
 pub struct Documents {
     settings: Settings,
     has_share_of_budgets: bool,
+    has_size_bound: bool,
+    restore: Restore,
     tenants: BTreeMap<String, Tenant>,
     pauses: BTreeMap<String, Pause>,
 }
@@ -29,6 +31,15 @@ pub struct Documents {
 impl Documents {
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    pub fn restore(&self) -> &Restore {
+        &self.restore
+    }
+
+    /// Returns the size limit for ended tasks, if an operator has set one.
+    pub(crate) fn size_bound(&self) -> Option<u64> {
+        self.has_size_bound.then_some(self.settings.retention.tasks_bytes_max)
     }
 
     /// Returns a tenant's limits and weight, or the defaults if an operator has not set any.
@@ -69,7 +80,9 @@ impl Documents {
             DocumentKind::Settings => {
                 self.settings = value.map(read).transpose()?.unwrap_or_default();
                 self.has_share_of_budgets = value.is_some_and(Settings::sets_share_of_budgets);
+                self.has_size_bound = value.is_some_and(Settings::sets_size_bound);
             }
+            DocumentKind::Restore => self.restore = value.map(read).transpose()?.unwrap_or_default(),
             DocumentKind::Tenant => place(&mut self.tenants, name, value)?,
             DocumentKind::Pause => place(&mut self.pauses, name, value)?,
             DocumentKind::Template | DocumentKind::Schedule | DocumentKind::Token | DocumentKind::Access => {}
@@ -80,7 +93,7 @@ impl Documents {
 
 /// Returns whether documents of this kind are kept in [`Documents`].
 pub(crate) fn is_kept_in_memory(kind: DocumentKind) -> bool {
-    matches!(kind, DocumentKind::Settings | DocumentKind::Tenant | DocumentKind::Pause)
+    matches!(kind, DocumentKind::Settings | DocumentKind::Tenant | DocumentKind::Pause | DocumentKind::Restore)
 }
 
 /// Copies the document's revisions and version into a `KeyRow`, so that the code that checks preconditions on keys can be reused
@@ -103,13 +116,13 @@ impl StateContext<'_> {
         self.update_documents(kind, &command.name, Some(&command.value))?;
         let revision = self.revision;
         let before = found.unwrap_or(DocumentRow { create_revision: revision, ..DocumentRow::default() });
-        let before_wall_us = before.next_wall_us;
+        let before_wall_us = before.due_wall_us();
         // The command's due time counts from now, which would drop the runs that an unchanged schedule has yet to catch up on.
         let is_behind =
-            self.keeps_constraints() && before.value == command.value && (1..command.next_wall_us).contains(&before_wall_us);
-        let next_wall_us = if is_behind { before_wall_us } else { command.next_wall_us };
+            self.keeps_constraints() && before.value == command.value && (1..command.next_wall_us).contains(&before.next_wall_us);
+        let next_wall_us = if is_behind { before.next_wall_us } else { command.next_wall_us };
         let paused = command.paused.unwrap_or(before.paused);
-        let row = DocumentRow {
+        let mut row = DocumentRow {
             value: command.value.clone(),
             revision,
             version: before.version + 1,
@@ -118,6 +131,10 @@ impl StateContext<'_> {
             last_error: String::new(),
             ..before
         };
+        if paused {
+            row.dropped += std::mem::take(&mut row.owed_wall_us).len() as u64;
+            row.awaits_run = false;
+        }
         self.write_document(row_key, before_wall_us, &row)?;
         Ok(with_row(Outcome::accepted(revision), &standing(&row)))
     }
@@ -130,14 +147,14 @@ impl StateContext<'_> {
         };
         self.update_documents(kind, &command.name, None)?;
         self.counters.documents -= 1;
-        self.index_due(&row_key, row.next_wall_us, 0);
+        self.index_due(&row_key, row.due_wall_us(), 0);
         self.replace(Cf::Key, row_key, None)?;
         Ok(with_row(Outcome::accepted(self.revision), &standing(&row)))
     }
 
     /// Writes a document and updates the index of due times. `before_wall_us` is the document's previous due time.
     pub(super) fn write_document(&mut self, row_key: Vec<u8>, before_wall_us: u64, row: &DocumentRow) -> ApplyResult {
-        self.index_due(&row_key, before_wall_us, row.next_wall_us);
+        self.index_due(&row_key, before_wall_us, row.due_wall_us());
         self.replace(Cf::Key, row_key, Some(row::encode(row)))
     }
 
@@ -191,6 +208,7 @@ impl StateContext<'_> {
         }
         self.signals.push(match kind {
             DocumentKind::Settings => Signal::Settings,
+            DocumentKind::Restore => Signal::Schedules,
             DocumentKind::Tenant => Signal::Tenant { tenant: name.to_owned() },
             DocumentKind::Pause => {
                 let of = |documents: &Documents| Box::new(documents.pauses.get(name).cloned().unwrap_or_default());

@@ -4,5 +4,6 @@ mod audit;
 pub(crate) mod document;
 mod drain;
 pub(crate) mod membership;
+mod restore;
 mod schedule;
 pub(crate) mod shares;

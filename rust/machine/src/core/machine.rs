@@ -92,6 +92,7 @@ impl Machine {
             // The previous release does not name the version, and starts its clusters at the floor.
             machine_version: if bootstrap.machine_version == 0 { MACHINE_VERSION_FLOOR } else { bootstrap.machine_version },
             cluster_id: bootstrap.cluster_id,
+            disk_bytes: bootstrap.disk_bytes,
             events_first_revision: 1,
             tasks_by_status: vec![0; Status::ALL.len()],
             ..MetaRow::default()
@@ -137,6 +138,9 @@ impl Machine {
     /// Returns an `Expire` command for the tasks, node drains and shared rows that are due, or `None` if nothing is due. It
     /// includes at most `limit` tasks, earliest first. Agent leases are not included, because the leader tracks them itself.
     pub fn due(&self, cluster_us: u64, wall_us: u64, limit: usize) -> Option<Expire> {
+        if self.is_held() {
+            return None;
+        }
         let epoch_of = |id: TaskId| self.tasks.get(&id).map_or(0, LiveTask::epoch);
         let tasks = self.timers.due(cluster_us, wall_us, limit, epoch_of);
         let drains = self.draining().filter(|(_, until)| *until <= cluster_us);
@@ -148,6 +152,9 @@ impl Machine {
 
     /// Returns the earliest cluster-time timer and the earliest wall-time timer, in microseconds.
     pub fn next_due(&self) -> (Option<u64>, Option<u64>) {
+        if self.is_held() {
+            return (None, None);
+        }
         let (cluster, wall) = self.timers.next();
         (cluster.into_iter().chain(self.drain_due).chain(self.entities.next_due()).min(), wall)
     }

@@ -65,6 +65,7 @@ const FLEET_VERSION: u32 = 14;
 /// doubts about a dropped child last until it is claimed, those about a failed graph keep their keys, and a step's notes can hold
 /// the changes to its inputs. Claims are protected by default, and the outcome of a record reports an overdrawn budget.
 /// A task's write to a key is refused if its attempt has ended or its reads are stale, and the waits for memory are recorded.
+/// A schedule owes runs, a task keeps the cost of its deleted descendants, and a restored cluster starts on hold.
 const SAFE_DEFAULTS_VERSION: u32 = codec::SAFE_DEFAULTS_VERSION;
 
 impl Machine {
@@ -165,6 +166,14 @@ impl StateContext<'_> {
     }
 
     pub(crate) fn keeps_exact_doubts(&self) -> bool {
+        self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
+    }
+
+    pub(crate) fn owes_runs(&self) -> bool {
+        self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
+    }
+
+    pub(crate) fn keeps_deleted_cost(&self) -> bool {
         self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
     }
 

@@ -8,6 +8,7 @@ use crate::core::effort::may_be_refused;
 
 /// Executes one command and returns its outcome. Its changes are left in `context`.
 pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command, body: &Body) -> ApplyResult<Outcome> {
+    context.check_hold(body)?;
     context.effort.may_refuse = may_be_refused(body);
     let outcome = match body {
         Body::Submit(c) => context.submit(c),
@@ -94,7 +95,7 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command, body: &
     context.assign_isolated()?;
     context.assign_directly()?;
     context.finish_drains();
-    context.wake_next_runs();
+    context.wake_next_runs()?;
     context.release_held_items()?;
     context.count_references(Some(body))?;
     Ok(outcome)

@@ -4,6 +4,7 @@
 //! for part of the new one: its members, proposers, registrations and attempts all end, and no revision, agent_epoch or attempt is
 //! reused.
 
+use codec::command::RaiseVersion;
 use codec::log::{Bootstrap, ConfState};
 use codec::row::{self, AgentStatus, Cf, Change, EventKind, MemberRow, StateRead, row_hash};
 
@@ -20,7 +21,18 @@ pub const SEED_INDEX: u64 = 1;
 pub const SEED_TERM: u64 = 1;
 /// Number of revisions to skip on restore, in case the old cluster is still running and using them. This is the equivalent of
 /// etcd's `--bump-revision`.
-pub const SEED_REVISION_GAP: u64 = 1_000_000_000;
+const SEED_REVISION_GAP: u64 = 1_000_000_000;
+
+/// Returns the first revision of a cluster that is restored from a backup of this revision. Locks use revisions as their fences,
+/// so it also follows the clock, in case that the same backup has been restored before.
+pub fn seed_revision(backup_revision: u64, bootstrap: &Bootstrap) -> u64 {
+    let by_clock = if starts_on_hold(bootstrap) { bootstrap.wall_us / 10 } else { 0 };
+    by_clock.max(backup_revision + SEED_REVISION_GAP)
+}
+
+fn starts_on_hold(bootstrap: &Bootstrap) -> bool {
+    bootstrap.machine_version >= codec::SAFE_DEFAULTS_VERSION
+}
 
 impl Machine {
     /// Returns the changes that turn restored rows into the state of the cluster described by `bootstrap`, at ([`SEED_INDEX`],
@@ -36,13 +48,14 @@ impl Machine {
     pub fn seed_rows(rows: &dyn StateRead, bootstrap: &Bootstrap) -> Result<Vec<Change>, LoadError> {
         let mut machine = Self::load(rows)?;
         let mut batch = Batch::default();
-        machine.meta.revision += SEED_REVISION_GAP;
+        let backup_wall_us = machine.meta.wall_us;
+        machine.meta.revision = seed_revision(machine.meta.revision, bootstrap);
         machine.meta.restored_revision = machine.meta.revision;
         machine.meta.wall_us = machine.meta.wall_us.max(bootstrap.wall_us);
         let mut voters: Vec<u64> = bootstrap.members.iter().map(|m| m.raft_id).collect();
         voters.sort_unstable();
         let context = ApplyContext::new(&machine, View::new(rows, &batch.pending), Default::default(), 0);
-        let effects = begin_anew(context, &voters).map_err(|stop| match stop {
+        let effects = begin_anew(context, bootstrap, &voters, backup_wall_us).map_err(|stop| match stop {
             Stop::Read(error) => LoadError::Read(error),
             Stop::Refused(outcome) => LoadError::Contradiction(outcome.detail),
             Stop::Invariant(reason) => LoadError::Contradiction(reason),
@@ -69,8 +82,12 @@ impl Machine {
     }
 }
 
-fn begin_anew(mut context: ApplyContext<'_>, voters: &[u64]) -> ApplyResult<Effects> {
+fn begin_anew(mut context: ApplyContext<'_>, bootstrap: &Bootstrap, voters: &[u64], backup_wall_us: u64) -> ApplyResult<Effects> {
     let machine = context.machine;
+    if starts_on_hold(bootstrap) {
+        context.state.raise_version(&RaiseVersion { machine_version: bootstrap.machine_version })?;
+        context.begin_hold(backup_wall_us)?;
+    }
     context.state.restore_blobs(voters);
     for (id, agent) in machine.agents() {
         context.revoke_all_attempts(id, "restored")?;
@@ -81,7 +98,7 @@ fn begin_anew(mut context: ApplyContext<'_>, voters: &[u64]) -> ApplyResult<Effe
     }
     context.cascade()?;
     context.admit()?;
-    context.wake_next_runs();
+    context.wake_next_runs()?;
     context.release_held_items()?;
     context.count_references(None)?;
     context.finish()

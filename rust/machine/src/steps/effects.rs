@@ -112,6 +112,12 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
+    pub(crate) fn doubt_all_effects(&mut self, id: TaskId) -> ApplyResult {
+        self.track_effects(id)?;
+        self.task(id)?.effects.get_or_insert_default().in_doubt = all();
+        Ok(())
+    }
+
     /// Marks the task's remembered effects as possibly done, because the work that started them will run again.
     pub(crate) fn doubt_unlisted_effects(&mut self, id: TaskId) -> ApplyResult {
         if has_unlisted_work(self.task(id)?) {

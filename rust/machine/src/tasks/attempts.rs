@@ -179,6 +179,8 @@ impl ApplyContext<'_> {
     pub(crate) fn assign_reserved(&mut self, place: SlotReservation, item: &Assignment) -> ApplyResult {
         let SlotReservation { task: id, agent: agent_id } = place;
         self.cancel_prefetch(id, "assigned")?;
+        self.raise_epoch_after_restore(id)?;
+        self.doubt_restored_task(id)?;
         self.readmit_losers(id)?;
         self.agents.edit(&agent_id).hold(id);
         self.end_device_reservation(id);

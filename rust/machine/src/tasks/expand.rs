@@ -89,6 +89,7 @@ impl ApplyContext<'_> {
         self.state.check_quotas(shape, specs, &tenant)?;
         let first = self.task(parent)?.children;
         let inheritance = self.inheritance(parent, specs, first)?;
+        self.doubt_restored_task(parent)?;
         let row = self.task(parent)?;
         let effects = effects::inherited(row, false, kept);
         row.children += u32::try_from(ids.len()).unwrap_or(u32::MAX);

@@ -59,6 +59,10 @@ impl ApplyContext<'_> {
             // Taking the task back from the other agent changed its epoch, so the scheduler must be notified again.
             self.state.signals.push(Signal::Ready { task: id });
         }
+        if self.raise_epoch_after_restore(id)? {
+            self.state.signals.push(Signal::Ready { task: id });
+        }
+        self.doubt_restored_task(id)?;
         self.agents.edit(&agent).ahead = Some(id);
         let holder = self.agents.row(&agent);
         let row = self.task(id)?;

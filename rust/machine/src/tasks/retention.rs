@@ -2,12 +2,12 @@
 //! same rows at the same index.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use codec::command::Retention;
+use codec::command::{Amount, Retention};
 use codec::document::Retention as Limits;
-use codec::row::{AgentStatus, Cf, EventKind, ReadError, StateRead, TaskRow, index, key, row_hash};
+use codec::row::{AgentStatus, Cf, EventKind, IdempotencyRow, ReadError, StateRead, TaskRow, index, key, row_hash};
 use codec::{Message, Outcome, TaskId};
 
 use crate::blobs::ended_tasks::ReleasedBlobs;
@@ -21,9 +21,9 @@ use crate::core::state_context::StateContext;
 use crate::core::task_edits::TaskEdit;
 use crate::core::version::CONSTRAINTS_VERSION;
 use crate::core::version::STEPS_VERSION;
+use crate::steps::cost::add_amounts;
 use crate::steps::rows::{GetRow, child_of_step};
 use crate::tasks::dag::pairs_of;
-use crate::tasks::result_parts::{ResultParts, assembled_parent, would_leave_a_leaf};
 use crate::tasks::retention_cursor::RetentionCursor;
 use crate::tasks::task::{decode_task, parent_of, stored_bytes, task_row};
 
@@ -35,7 +35,7 @@ const SCAN_TASKS_MAX: usize = 4 * RETENTION_ITEMS_MAX;
 const UNNEEDED_FIELDS: [u32; 8] = [15, 21, 31, 52, 53, 57, 60, 61];
 
 /// The space to reserve for the encoded row of a task. A larger row makes the buffer grow.
-const USUAL_ROW_BYTES: usize = 512;
+pub(super) const USUAL_ROW_BYTES: usize = 512;
 
 /// The fields of a [`TaskRow`] that show whether a task can be deleted without looking at other rows, and how much that frees.
 #[derive(Message)]
@@ -65,7 +65,7 @@ struct PlainTask {
 
 /// The tasks that one command deletes, and the excess over the limits that remains afterwards.
 #[derive(Default)]
-struct Selection {
+pub(super) struct Selection {
     ids: Vec<Vec<u8>>,
     /// The ids of the tasks that are not plain.
     linked: BTreeSet<TaskId>,
@@ -75,7 +75,7 @@ struct Selection {
     surplus_bytes: u64,
     steps: u32,
     step_bytes: u64,
-    effort: usize,
+    pub(super) effort: usize,
 }
 
 impl Selection {
@@ -86,8 +86,13 @@ impl Selection {
         self.ids.push(id.to_vec());
     }
 
+    /// Returns whether this task, which is not plain, has been selected.
+    pub(super) fn has(&self, id: TaskId) -> bool {
+        self.linked.contains(&id)
+    }
+
     /// Keeps one command short. It takes no more tasks once it deletes as many steps as a single task may have.
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.ids.len() >= self.items_max
             || self.steps >= STEPS_MAX
             || self.step_bytes >= STEP_BYTES_MAX
@@ -124,6 +129,25 @@ impl StoredTasks {
     }
 }
 
+/// The costs of the tasks that one command deletes, which stay with their parents.
+#[derive(Default)]
+struct DeletedCosts {
+    /// The `submit_revision` of a deleted child, and the cost of all deleted descendants.
+    by_parent: BTreeMap<TaskId, (u64, Vec<Amount>)>,
+}
+
+impl DeletedCosts {
+    /// Call this for a task's children before the task.
+    fn pass_on(&mut self, id: TaskId, row: &TaskRow) {
+        let (_, mut amounts) = self.by_parent.remove(&id).unwrap_or_default();
+        amounts.extend(row.own_cost().chain(row.deleted_cost()).cloned());
+        if let Some(parent) = parent_of(row).filter(|_| !amounts.is_empty()) {
+            let (_, sums) = self.by_parent.entry(parent).or_insert((row.submit_revision, Vec::new()));
+            add_amounts(sums, &amounts);
+        }
+    }
+}
+
 /// The time field of an [`codec::row::EventRow`].
 #[derive(Message)]
 struct EventTime {
@@ -132,6 +156,17 @@ struct EventTime {
 }
 
 impl Machine {
+    /// Returns the limits of the settings, with this cluster's default for the size of ended tasks.
+    pub fn retention_limits(&self) -> Limits {
+        let tasks_bytes_max = self.documents.size_bound().unwrap_or(self.meta.default_tasks_bytes_max());
+        Limits { tasks_bytes_max, ..self.documents.settings().retention }
+    }
+
+    /// Returns the wall time before which data has exceeded this age.
+    fn expired_before_us(&self, cursor: &RetentionCursor, age_ms: u64) -> u64 {
+        self.documents.restore().time_before(cursor.wall_us, us(age_ms))
+    }
+
     /// Returns the `Retention` command that the leader should propose, with at most `limit` items and the oldest first, or `None`
     /// if this scan found nothing. Pass the same cursor to each call, and apply each result before the next call.
     ///
@@ -144,6 +179,9 @@ impl Machine {
         limit: usize,
         cursor: &mut RetentionCursor,
     ) -> Result<Option<Retention>, ReadError> {
+        if self.is_held() {
+            return Ok(None);
+        }
         cursor.begin_scan(self.cluster_us(), self.wall_us());
         let limit = limit.min(RETENTION_ITEMS_MAX);
         let mut left = limit;
@@ -151,9 +189,10 @@ impl Machine {
         left -= task_ids.len();
         let idempotency_keys = self.keys_to_forget(rows, limits, left, cursor)?;
         left -= idempotency_keys.len();
+        cursor.end_scan();
         let (events_below_revision, events) = self.events_to_forget(rows, limits, left, cursor)?;
         left -= events;
-        let before = |age_ms| cursor.wall_us.saturating_sub(us(age_ms));
+        let before = |age_ms| self.expired_before_us(cursor, age_ms);
         let gone = self.agents.iter().filter(|(_, a)| is_gone(a.status()) && a.row.changed_wall_us < before(limits.agents_ms));
         let agent_ids: Vec<String> = gone.take(left).map(|(id, _)| id.to_string()).collect();
         left -= agent_ids.len();
@@ -191,8 +230,8 @@ impl Machine {
             surplus_bytes: (self.meta.ended_bytes + self.entities.ended_bytes()).saturating_sub(limits.tasks_bytes_max),
             ..Selection::default()
         };
-        self.choose_released(rows, &mut chosen, &mut cursor.parts)?;
-        let before = cursor.wall_us.saturating_sub(us(limits.tasks_ms));
+        self.resume_tree(rows, &mut chosen, &mut cursor.tree)?;
+        let before = self.expired_before_us(cursor, limits.tasks_ms);
         let (mut seen, mut is_cut_short) = (0, false);
         let mut read = Ok(());
         let start = cursor.by_end.clone();
@@ -213,54 +252,20 @@ impl Machine {
             let Ok(task) = TaskId::from_slice(id) else { return true };
             match plain.binary_search_by_key(&task, |plain| plain.id).ok().filter(|_| !self.is_needed(task)) {
                 Some(at) => chosen.add(task, plain[at].row_bytes, plain[at].stored_bytes),
-                None => read = self.choose_or_hold(rows, task, &mut chosen, &mut cursor.parts),
+                None => read = self.choose_tree(rows, (task, before), &mut chosen, &mut cursor.tree),
             }
             read.is_ok()
         })?;
-        cursor.end_task_scan(seen.saturating_sub(chosen.ids.len()), is_cut_short || cursor.parts.has_released());
+        cursor.count(seen.saturating_sub(chosen.ids.len()), is_cut_short || cursor.tree.is_unfinished());
         read.map(|()| chosen.ids)
     }
 
-    /// Selects an expired task, unless it is needed or its graph's result may be assembled from it.
-    fn choose_or_hold(
-        &self,
-        rows: &dyn StateRead,
-        id: TaskId,
-        chosen: &mut Selection,
-        parts: &mut ResultParts,
-    ) -> Result<(), ReadError> {
-        let Some(row) = self.forgettable(rows, id)? else { return Ok(()) };
-        match assembled_parent(rows, &row)?.filter(|graph| !chosen.linked.contains(graph)) {
-            Some(graph) => parts.hold(graph, id, &row.dependencies),
-            None => self.choose(rows, id, &row, chosen, parts)?,
-        }
-        self.choose_released(rows, chosen, parts)
-    }
-
-    fn choose_released(&self, rows: &dyn StateRead, chosen: &mut Selection, parts: &mut ResultParts) -> Result<(), ReadError> {
-        while !chosen.is_full()
-            && let Some((graph, id)) = parts.next_released()
-        {
-            // The task may have been deleted since it was held, and its id used again.
-            match self.forgettable(rows, id)?.filter(|row| parent_of(row) == Some(graph) && row.status().ended()) {
-                Some(row) if would_leave_a_leaf(rows, &row, &chosen.linked)? => {
-                    chosen.effort += row_effort(row.encoded_len());
-                    parts.hold(graph, id, &[]);
-                }
-                Some(row) => self.choose(rows, id, &row, chosen, parts)?,
-                None => chosen.effort += row_effort(USUAL_ROW_BYTES),
-            }
-        }
-        Ok(())
-    }
-
-    fn choose(
+    pub(super) fn choose(
         &self,
         rows: &dyn StateRead,
         id: TaskId,
         row: &TaskRow,
         chosen: &mut Selection,
-        parts: &mut ResultParts,
     ) -> Result<(), ReadError> {
         let blob_bytes = chosen.blobs.add(self, rows, id, row)?;
         chosen.add(id, row.encoded_len(), stored_bytes(row) as u64 + blob_bytes);
@@ -269,7 +274,6 @@ impl Machine {
             chosen.step_bytes += steps.bytes;
         }
         chosen.linked.insert(id);
-        parts.release_all(id);
         Ok(())
     }
 
@@ -282,19 +286,51 @@ impl Machine {
     ) -> Result<Vec<Vec<u8>>, ReadError> {
         let mut surplus = self.meta.idempotency_rows.saturating_sub(limits.keys_max);
         let before = cursor.cluster_us.saturating_sub(us(limits.keys_ms));
-        let mut keys = Vec::new();
+        let ended_before = self.expired_before_us(cursor, limits.keys_ms);
+        let (mut keys, mut kept, mut is_cut_short) = (Vec::new(), 0, false);
+        let mut read = Ok(());
         let start = cursor.by_key_age.clone();
         rows.scan(Cf::Index, &[index::BY_KEY_AGE], &start, &mut |index_key, _| {
             index_key.clone_into(&mut cursor.by_key_age);
             let Some((created_at, row_key)) = index::time_and_rest(index_key) else { return false };
-            if (created_at >= before && surplus == 0) || keys.len() >= left {
+            if created_at >= before && surplus == 0 {
                 return false;
             }
-            surplus = surplus.saturating_sub(1);
-            keys.push(row_key.to_vec());
-            true
+            if keys.len() >= left || kept >= SCAN_TASKS_MAX {
+                is_cut_short = kept > 0;
+                return false;
+            }
+            match self.end_of_tasks_of_key(rows, row_key) {
+                Ok(Some(ended_at)) if ended_at < ended_before.max(1) || surplus > 0 => {
+                    surplus = surplus.saturating_sub(1);
+                    keys.push(row_key.to_vec());
+                }
+                Ok(_) => kept += 1,
+                Err(error) => read = Err(error),
+            }
+            read.is_ok()
         })?;
-        Ok(keys)
+        cursor.count(kept, is_cut_short);
+        read.map(|()| keys)
+    }
+
+    /// Returns the wall time at which the last of the tasks that a key's request has created ended. That is 0 if none is stored,
+    /// and `None` if one is unfinished.
+    fn end_of_tasks_of_key(&self, rows: &dyn StateRead, row_key: &[u8]) -> Result<Option<u64>, ReadError> {
+        let stored = rows.get(Cf::Idempotency, row_key)?.and_then(|value| codec::row::decode::<IdempotencyRow>(&value).ok());
+        let outcome = stored.and_then(|row| row.outcome).unwrap_or_default();
+        // The first task of a graph is the graph itself.
+        let roots = std::iter::once(&outcome).chain(&outcome.results).filter_map(|outcome| outcome.task_ids.first());
+        let mut ended_at = 0;
+        for id in roots.filter_map(|id| TaskId::from_slice(id).ok()) {
+            if self.tasks.contains_key(&id) {
+                return Ok(None);
+            }
+            if let Some(value) = rows.get(Cf::Task, &id.0)? {
+                ended_at = ended_at.max(task_row(id, &value)?.completed_wall_us);
+            }
+        }
+        Ok(Some(ended_at))
     }
 
     /// Returns the names of the records in an age index that were made before `before_us` or are among the `surplus` oldest.
@@ -325,7 +361,7 @@ impl Machine {
         left: usize,
         cursor: &mut RetentionCursor,
     ) -> Result<(u64, usize), ReadError> {
-        let before = cursor.wall_us.saturating_sub(us(limits.events_ms));
+        let before = self.expired_before_us(cursor, limits.events_ms);
         let surplus_below = self.revision().saturating_sub(limits.events_max);
         // Limit the total size too, because the command that deletes the rows holds all of them in memory.
         let (mut below, mut count, mut bytes) = (0, 0, 0);
@@ -353,14 +389,9 @@ impl Machine {
         by_status.filter(|(status, _)| status.ended()).map(|(_, count)| count).sum()
     }
 
-    /// Returns a task's row if it can be deleted, or `None` if [`ApplyContext::forget_tasks`] would skip it.
-    fn forgettable(&self, rows: &dyn StateRead, id: TaskId) -> Result<Option<TaskRow>, ReadError> {
-        if self.is_needed(id) {
-            return Ok(None);
-        }
-        let Some(value) = rows.get(Cf::Task, &id.0)? else { return Ok(Some(TaskRow::default())) };
-        let row = task_row(id, &value)?;
-        Ok((!self.is_part_of_result(&|cf, key| rows.get(cf, key), id, &row)?).then_some(row))
+    /// Returns false if [`ApplyContext::forget_tasks`] would skip the task.
+    pub(super) fn is_forgettable(&self, rows: &dyn StateRead, id: TaskId, row: &TaskRow) -> Result<bool, ReadError> {
+        Ok(!self.is_needed(id) && !self.is_part_of_result(&|cf, key| rows.get(cf, key), id, row)?)
     }
 
     /// Returns whether an ended task must be kept because the result of a live or needed ancestor is assembled from it. This is not
@@ -461,6 +492,7 @@ impl ApplyContext<'_> {
         let any_conflict = !state.view.scan(Cf::Index, &[index::BY_CONFLICT], &[], 1)?.is_empty();
         let mut stored = StoredTasks::read(state, ids.clone())?;
         let mut forgotten = Vec::with_capacity(ids.len());
+        let mut costs = DeletedCosts::default();
         for id in ids {
             let Some(value) = stored.take(id) else { continue };
             let mut row = TaskRow::default();
@@ -473,11 +505,31 @@ impl ApplyContext<'_> {
             if any_conflict {
                 state.forget_conflicts_of(id, &row.tenant)?;
             }
+            if state.keeps_deleted_cost() {
+                costs.pass_on(id, &row);
+            }
             state.forget_lost_claims(id);
             state.events.push_task(EventKind::TaskForgotten, id, named_agent(&row), &row);
             forgotten.push(ForgottenTask::new(id, &row, value, state.kinds.of(&row)));
         }
+        if !costs.by_parent.is_empty() {
+            forgotten.iter().for_each(|task| drop(costs.by_parent.remove(&task.id)));
+        }
         self.tasks.forget(forgotten);
+        self.keep_deleted_costs(costs)
+    }
+
+    fn keep_deleted_costs(&mut self, costs: DeletedCosts) -> ApplyResult {
+        let revision = self.state.revision;
+        for (id, (child_revision, amounts)) in costs.by_parent {
+            // A newer task can have the id of a deleted parent.
+            if let Some(parent) =
+                self.find_task(id)?.map(|edit| &mut edit.row).filter(|row| row.submit_revision <= child_revision)
+            {
+                add_amounts(&mut parent.spending.get_or_insert_default().deleted_cost, &amounts);
+                parent.revision = revision;
+            }
+        }
         Ok(())
     }
 
@@ -505,7 +557,7 @@ impl ApplyContext<'_> {
 
 impl StateContext<'_> {
     fn forget_key(&mut self, row_key: &[u8]) -> ApplyResult {
-        let Some(row) = self.view.decode::<codec::row::IdempotencyRow>(Cf::Idempotency, row_key)? else { return Ok(()) };
+        let Some(row) = self.view.decode::<IdempotencyRow>(Cf::Idempotency, row_key)? else { return Ok(()) };
         self.write(Cf::Index, index::by_key_age(row.created_cluster_us, row_key), None, None);
         self.replace(Cf::Idempotency, row_key.to_vec(), None)?;
         self.counters.idempotency_rows -= 1;

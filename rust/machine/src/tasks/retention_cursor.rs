@@ -1,6 +1,6 @@
 //! [`RetentionCursor`] keeps the leader's position between the bounded scans that make up one pass over the expired data.
 
-use crate::tasks::result_parts::ResultParts;
+use crate::tasks::retention_tree::TreeWalk;
 
 /// Shortest time between the end of a pass and the start of the next, in microseconds. A new pass starts from the oldest row,
 /// because tasks that were still needed may have become deletable.
@@ -15,13 +15,13 @@ pub const CLOCK_JUMP_US: u64 = 60_000_000;
 #[derive(Default)]
 pub struct RetentionCursor {
     pub(super) by_end: Vec<u8>,
-    pub(super) parts: ResultParts,
+    pub(super) tree: TreeWalk,
     pub(super) by_key_age: Vec<u8>,
     pub(super) cluster_us: u64,
     pub(super) wall_us: u64,
     leader_wall_us: Option<u64>,
     pub(super) is_cut_short: bool,
-    /// Number of expired tasks that this pass has skipped because they are still needed.
+    /// Number of expired tasks and keys that this pass has skipped because they are still needed.
     kept_tasks: u64,
     /// Cluster time at which the next pass starts, or `None` until this pass has reached the last expired task.
     restart_us: Option<u64>,
@@ -43,16 +43,20 @@ impl RetentionCursor {
         let (cluster_us, leader_us) = (cluster_us.max(self.cluster_us), self.leader_wall_us.take().unwrap_or(wall_us));
         // The state's wall time never moves back, so it stays wrong after a clock has jumped.
         let wall_us = if wall_us > leader_us + CLOCK_JUMP_US { leader_us } else { wall_us.max(leader_us) };
-        if self.restart_us.is_some_and(|restart_us| cluster_us >= restart_us) {
+        if self.restart_us.is_some_and(|restart_us| cluster_us >= restart_us) && !self.tree.is_unfinished() {
             *self = Self::default();
         }
-        (self.cluster_us, self.wall_us) = (cluster_us, wall_us);
+        (self.cluster_us, self.wall_us, self.is_cut_short) = (cluster_us, wall_us, false);
     }
 
-    pub(super) fn end_task_scan(&mut self, kept_tasks: usize, is_cut_short: bool) {
-        self.kept_tasks += kept_tasks as u64;
-        self.is_cut_short = is_cut_short;
-        if !is_cut_short {
+    /// Counts the expired tasks or keys that a scan has kept.
+    pub(super) fn count(&mut self, kept: usize, is_cut_short: bool) {
+        self.kept_tasks += kept as u64;
+        self.is_cut_short |= is_cut_short;
+    }
+
+    pub(super) fn end_scan(&mut self) {
+        if !self.is_cut_short {
             self.restart_us.get_or_insert(self.cluster_us + REST_US.max(self.kept_tasks * REST_PER_KEPT_TASK_US));
         }
     }
@@ -66,7 +70,11 @@ mod tests {
     fn the_next_pass_waits_30_seconds_or_one_second_for_4_000_kept_tasks() {
         for (scans, rest_us) in [(1, 30_000_000), (100, 100_000_000)] {
             let mut cursor = RetentionCursor { by_end: vec![1], ..RetentionCursor::default() };
-            (1..=scans).for_each(|scan| cursor.end_task_scan(4_000, scan < scans));
+            for scan in 1..=scans {
+                cursor.begin_scan(0, 0);
+                cursor.count(4_000, scan < scans);
+                cursor.end_scan();
+            }
             cursor.begin_scan(rest_us - 1, 0);
             assert_eq!(cursor.by_end, [1]);
             cursor.begin_scan(rest_us, 0);

@@ -187,6 +187,7 @@ impl ApplyContext<'_> {
     pub(crate) fn insert(&mut self, id: TaskId, row: TaskRow, payload: &[u8]) -> ApplyResult {
         let row = self.tasks.create(id, row);
         row.has_retry &= self.state.knows_type_defaults();
+        row.epoch = row.epoch.max(self.machine.documents.restore().epoch_floor);
         row.created_wall_us = self.state.wall_us;
         (row.created_cluster_us, row.ready_cluster_us) = (self.state.cluster_us, self.state.cluster_us);
         (row.revision, row.submit_revision) = (self.state.revision, self.state.revision);

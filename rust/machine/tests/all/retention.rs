@@ -203,7 +203,7 @@ fn a_start_time_is_kept_after_a_wrong_clock_has_been_corrected() {
 
 /// Task 2 is an early leaf of graph 1. Task 4 is a leaf that depends on task 3, and task 5 ends last.
 #[test]
-fn the_leaves_of_a_completed_graph_are_deleted_only_with_the_graph() {
+fn the_tasks_of_a_graph_are_deleted_only_with_the_graph() {
     for portion in [1, 100] {
         let mut cluster = Cluster::new();
         let mut graph = graph_up_to(5);
@@ -215,10 +215,10 @@ fn the_leaves_of_a_completed_graph_are_deleted_only_with_the_graph() {
         }
         let mut cursor = RetentionCursor::default();
         let by_age = Limits { tasks_ms: 1_500, ..Limits::default() };
-        for (limits, left) in [(by_age, &[1, 2, 4, 5, 6][..]), (Limits { tasks_max: 1, ..Limits::default() }, &[6])] {
+        for (limits, left) in [(by_age, &[1, 2, 3, 4, 5, 6][..]), (Limits { tasks_max: 1, ..Limits::default() }, &[6])] {
             while let Some(found) = cluster.machine.retention(&cluster.rows, &limits, portion, &mut cursor).expect("readable") {
                 cluster.run(vec![Body::Retention(found)]);
-                assert!(cluster.row(id(1)).is_none() || [2, 4, 5].iter().all(|leaf| cluster.row(id(*leaf)).is_some()));
+                assert!(cluster.row(id(1)).is_none() || (2..=5).all(|child| cluster.row(id(child)).is_some()));
             }
             assert_eq!(Vec::from_iter((1..=6).filter(|number| cluster.row(id(*number)).is_some())), left);
             cluster.check();
@@ -226,9 +226,9 @@ fn the_leaves_of_a_completed_graph_are_deleted_only_with_the_graph() {
     }
 }
 
-/// Tasks 2, 3 and 4 form a chain. Task 2 is kept because task 6 needs it, so deleting task 3 would make task 2 look like a leaf.
+/// Tasks 2, 3 and 4 form a chain. The live task 6 needs task 2, which therefore outlasts its graph.
 #[test]
-fn an_inner_task_of_a_graph_stays_as_long_as_its_dependency() {
+fn a_needed_task_stays_when_its_graph_expires() {
     let mut cluster = Cluster::new();
     let mut graph = graph_up_to(5);
     (2..=3).for_each(|at| graph.tasks[at].dependencies.push(id(at as u64).to_vec()));
@@ -238,6 +238,26 @@ fn an_inner_task_of_a_graph_stays_as_long_as_its_dependency() {
         cluster.advance_ms(1_000);
         cluster.run(vec![assign(&cluster, number), complete(number, b"1")]);
     }
-    let limits = Limits { tasks_ms: 500, ..Limits::default() };
-    assert_eq!(cluster.machine.retention(&cluster.rows, &limits, 100, &mut RetentionCursor::default()).expect("readable"), None);
+    let limits = Limits { tasks_max: 0, ..Limits::default() };
+    let found = cluster.machine.retention(&cluster.rows, &limits, 100, &mut RetentionCursor::default()).expect("readable");
+    cluster.run(found.map(Body::Retention).into_iter().collect());
+    assert_eq!(Vec::from_iter((1..=6).filter(|number| cluster.row(id(*number)).is_some())), [2, 6]);
+}
+
+#[test]
+fn a_large_graph_is_deleted_in_portions_before_any_newer_task() {
+    let mut cluster = Cluster::new();
+    cluster.run(vec![Body::Submit(graph_up_to(700)), submit(spec(id(701)))]);
+    for number in [1, 701] {
+        cluster.advance_ms(1_000);
+        cluster.run(vec![Body::Cancel(Cancel { task_id: id(number).to_vec(), ..Cancel::default() })]);
+    }
+    let (limits, mut cursor) = (Limits { tasks_max: 1, ..Limits::default() }, RetentionCursor::default());
+    while let Some(found) = cluster.machine.retention(&cluster.rows, &limits, 100, &mut cursor).expect("readable") {
+        assert!(found.task_ids.len() <= 100);
+        cluster.run(vec![Body::Retention(found)]);
+        assert!(cluster.row(id(1)).is_none());
+    }
+    assert_eq!(Vec::from_iter((1..=701).filter(|number| cluster.row(id(*number)).is_some())), [701]);
+    cluster.check();
 }

@@ -4,7 +4,7 @@ use codec::Refusal;
 use codec::command::*;
 use codec::row::{AgentStatus, Cf, Status};
 
-use crate::common::{Cluster, conversations, id, register, seeded, spec, submit};
+use crate::common::{Cluster, conversations, id, register, release, seeded, spec, submit};
 use crate::script::Scenario;
 
 fn assign(cluster: &mut Cluster, task: u64, agent: &str) -> u32 {
@@ -66,6 +66,8 @@ fn a_restore_ends_the_attempts_proposers_and_memberships_of_the_old_cluster() {
     let late = new.command(complete(3, epochs[2]));
     assert_eq!(new.apply(vec![late]).outcomes[0].refusal, Refusal::ProposerUnknown as i32);
     new.open_proposer();
+    assert_eq!(new.run(vec![register("a", "m1", 8)]).outcomes[0].refusal, Refusal::RestoreUnconfirmed as i32);
+    new.run(vec![release()]);
     let outcome = new.run(vec![complete(3, epochs[2])]).outcomes.remove(0);
     assert_eq!(outcome.refusal, Refusal::StaleEpoch as i32, "{outcome:?}");
     // When the agent registers again, its epoch is higher than any that the old cluster could have issued since the backup.

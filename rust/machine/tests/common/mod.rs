@@ -108,6 +108,7 @@ pub struct Cluster {
 pub fn first_rows() -> Rows {
     let member = |n: u64| BootstrapMember { node_id: format!("n{n}"), raft_id: n, address: format!("host:{n}") };
     let bootstrap = Bootstrap {
+        disk_bytes: 0,
         cluster_id: 99,
         members: (1..=3).map(member).collect(),
         wall_us: START_WALL_US,
@@ -506,12 +507,24 @@ fn expect_index(expected: &mut BTreeMap<Vec<u8>, ()>, meta: &row::MetaRow, id: T
     }
 }
 
+/// Returns the command that ends a restored cluster's hold, and leaves its epochs and effects as they are.
+pub fn release() -> Body {
+    let (kind, value) = (codec::document::DocumentKind::Restore as i32, b"{}".to_vec());
+    Body::PutDocument(codec::command::PutDocument { kind, value, ..Default::default() })
+}
+
 /// Returns a new cluster with the members m1 and m2, restored from the state of `old`.
 pub fn seeded(old: &Cluster) -> Cluster {
     let member = |n: u64| BootstrapMember { node_id: format!("m{n}"), raft_id: 70 + n, address: format!("host:{n}") };
     let members = (1..=2).map(member).collect();
-    let bootstrap =
-        Bootstrap { cluster_id: 7, members, wall_us: old.wall_us + 5, seed: None, machine_version: machine::MACHINE_VERSION };
+    let bootstrap = Bootstrap {
+        cluster_id: 7,
+        members,
+        wall_us: old.wall_us + 5,
+        seed: None,
+        machine_version: machine::MACHINE_VERSION,
+        disk_bytes: 0,
+    };
     let mut rows = Rows(old.rows.0.clone());
     rows.write(&Machine::seed_rows(&old.rows, &bootstrap).expect("the rows load"));
     let machine = Machine::load(&rows).expect("the new rows load");

@@ -137,7 +137,7 @@ fn check_signals(cluster: &Cluster, id: TaskId, row: &TaskRow) {
 
 /// Checks that a cancelled task that still has a last attempt to run expires at the end of its grace period.
 fn check_last_attempt(cluster: &Cluster, id: TaskId, row: &TaskRow) {
-    if row.cancel_requested {
+    if row.cancel_requested && !cluster.machine.is_held() {
         let due = cluster.machine.due(row.grace_until_cluster_us.max(1), 0, usize::MAX).unwrap_or_default();
         assert!(due.tasks.iter().any(|task| task.task_id == id.0), "{id} would outlive its grace period");
         assert_ne!(row.status(), Status::Running, "{id} runs as if it was not cancelled");

@@ -113,6 +113,7 @@ impl Run {
     pub fn new(machine_version: u32) -> Self {
         let member = BootstrapMember { node_id: "n1".into(), raft_id: 1, address: "localhost:1".into() };
         let bootstrap = Bootstrap {
+            disk_bytes: 0,
             cluster_id: 1,
             members: vec![member],
             wall_us: START_WALL_US,

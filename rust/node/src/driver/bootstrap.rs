@@ -148,7 +148,8 @@ impl EmptyPeers {
         }
         // Both inputs are random. The id must not be 0, which means "no cluster".
         let cluster_id = (config.incarnation.rotate_left(17) ^ raft_id).max(1);
-        Some(Bootstrap { cluster_id, members, wall_us, seed: config.seed.clone(), machine_version })
+        let disk_bytes = if machine_version >= codec::SAFE_DEFAULTS_VERSION { config.disk_bytes } else { 0 };
+        Some(Bootstrap { cluster_id, members, wall_us, seed: config.seed.clone(), machine_version, disk_bytes })
     }
 }
 
@@ -265,7 +266,7 @@ impl Driver {
             base = (machine::SEED_INDEX, machine::SEED_TERM);
             hard_state = HardState { term: base.1, vote: 0, commit: base.0 };
             report.cluster_us = seed.cluster_us;
-            report.revision = seed.revision + machine::SEED_REVISION_GAP;
+            report.revision = machine::seed_revision(seed.revision, &bootstrap);
         }
         (report.index, report.term) = base;
         let loaded = InstalledReport { report, proposer_known: false };

@@ -170,7 +170,7 @@ impl Driver {
     pub fn observe_time(&mut self, now_us: Micros, wall_us: u64) {
         assert!(now_us >= self.node.now_us, "monotonic time ran backwards");
         let passed_us = now_us - std::mem::replace(&mut self.node.now_us, now_us);
-        if self.is_closing || passed_us > PAUSE_US {
+        if self.is_closing || self.is_held || passed_us > PAUSE_US {
             self.clock.stand_still(passed_us);
         }
         self.node.wall_us = wall_us;
@@ -351,6 +351,7 @@ impl Driver {
             self.truncate_log();
         }
         self.clock.observe(report.cluster_us, self.node.now_us);
+        self.is_held = report.is_held;
         self.integrity_handler().applied(report.hashes, &report.checks);
         if let Some(members) = report.members {
             self.membership_handler().members_changed(members);

@@ -75,6 +75,8 @@ pub struct Config {
     pub http_address: String,
     /// Whether blobs are stored in a bucket. A copy of this node would share it, so even a single node must notice a move.
     pub has_bucket: bool,
+    /// The size of the disk that holds `data_dir`, or 0 if it is unknown.
+    pub disk_bytes: u64,
     /// The nodes of a new cluster, including this node. Every node needs the same list. An empty list creates a single-node
     /// cluster.
     pub cluster: Vec<ClusterNode>,
@@ -161,6 +163,7 @@ impl Default for Config {
             raft_advertise: String::new(),
             http_address: String::new(),
             has_bucket: false,
+            disk_bytes: 0,
             cluster: Vec::new(),
             tls: None,
             access: transport::PeerAccess::default(),
@@ -296,6 +299,7 @@ impl Config {
         config.address = address;
         config.is_address_configured = !self.cluster.is_empty() || self.has_bucket;
         config.seed = self.seed.clone();
+        config.disk_bytes = self.disk_bytes;
         config.http_address = self.http_address.clone();
         config.consensus.election_ticks_min = self.election_ticks_min;
         config.consensus.election_ticks_max = self.election_ticks_max;

@@ -154,6 +154,11 @@ impl Handle {
         self.inside.net.access()
     }
 
+    /// Returns the nodes in the settings that belong to another cluster.
+    pub fn strangers(&self) -> Vec<String> {
+        self.inside.net.strangers()
+    }
+
     /// Starts a backup of the current state, which the caller reads as a stream. Blocks on disk I/O.
     ///
     /// # Errors

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::Release};
 use std::time::{Duration, Instant};
 
+use codec::peer::PeerBody;
 use crossbeam_channel::{Receiver, SendError, Sender};
 use loops::{ApplyRequest, DiskRequest, Fetch, Input, LogRequest, Next, RaftLoop, SnapshotNews};
 use node::{Event, NodeDriver, NodeView, ProposalEnd, Token};
@@ -144,6 +145,7 @@ pub(super) struct Host {
     pub disk: Sender<DiskRequest>,
     pub reader: Sender<Fetch>,
     pub snapshots_out: Sender<SnapshotNews>,
+    pub snapshots_in: Sender<(u64, PeerBody)>,
     pub net: NetHandle,
     pub completions: Arc<CompletionQueue>,
     pub feed: Arc<Feed>,

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::TaskId;
+use codec::command::Amount;
 use codec::document::{Currency, DocumentKind, Settings};
 use codec::row::{BudgetId, Cf, DocumentRow, StateRead, TaskRow, key};
 
@@ -39,9 +40,12 @@ pub(super) fn accounting(object: &mut Object<'_>, rows: &dyn StateRead, task: &T
 /// Adds the cost of all attempts and steps of one task to `sums`. Returns false if a cost was left out because `sums` already has
 /// the maximum number of distinct units.
 pub(super) fn add_cost(sums: &mut Sums, task: &TaskRow) -> bool {
-    let past = task.spending.iter().flat_map(|spending| &spending.past_cost);
+    add_amounts(sums, task.own_cost())
+}
+
+fn add_amounts<'a>(sums: &mut Sums, amounts: impl Iterator<Item = &'a Amount>) -> bool {
     let mut fits = true;
-    for cost in task.cost.iter().chain(past).chain(task.steps.iter().flat_map(|steps| &steps.spent)) {
+    for cost in amounts {
         if let Some(sum) = sums.get_mut(&cost.name) {
             *sum = sum.saturating_add(cost.amount);
         } else if sums.len() < limits::COST_UNITS_MAX {
@@ -69,6 +73,7 @@ fn cost_of_at_most(rows: &dyn StateRead, id: TaskId, tasks_max: u64) -> Result<O
     let mut own = Sums::new();
     let mut is_complete = add_cost(&mut own, &task);
     let (mut total, mut tasks, mut parents) = (own.clone(), 1, vec![id]);
+    is_complete &= add_amounts(&mut total, task.deleted_cost());
     while let Some(parent) = parents.pop() {
         let mut is_full = false;
         each_child(rows, parent, None, |child, row| {
@@ -76,7 +81,7 @@ fn cost_of_at_most(rows: &dyn StateRead, id: TaskId, tasks_max: u64) -> Result<O
             // Check the child's tenant. Its original parent may have been deleted, and this task may belong to another tenant
             // that reused the id.
             if !is_full && row.tenant == task.tenant {
-                is_complete &= add_cost(&mut total, &row);
+                is_complete &= add_amounts(&mut total, row.own_cost().chain(row.deleted_cost()));
                 // Only a task that has run or is a graph can have children.
                 parents.extend((row.attempts > 0 || row.join.is_some()).then_some(child));
             }

@@ -7,7 +7,7 @@ use codec::TaskId;
 use codec::document::{DocumentKind, Pause, Settings};
 use codec::row::{self, Cf, DocumentRow, StateRead, Status};
 
-use super::json::Object;
+use super::json::{Object, array};
 use super::key::KeyAnswer;
 use super::list::Page;
 use super::named::{NameQuery, by_name};
@@ -19,7 +19,7 @@ const LISTED_SCHEDULE_BYTES_MAX: usize = 1 << 10;
 /// The schedules that are due, and the next due time.
 #[derive(Debug)]
 pub struct Due {
-    /// A JSON array of `{tenant, name, revision, due_us, schedule}`. A large `schedule` is omitted. Each tenant's earliest
+    /// A JSON array of `{tenant, name, revision, due_us, owed_us, schedule}`. A large `schedule` is omitted. Each tenant's earliest
     /// schedule comes first, then each tenant's second, so that one tenant's backlog does not delay the others.
     pub schedules: Vec<u8>,
     /// Earliest due time (wall clock) of any schedule that is not listed, or 0 if there is none.
@@ -42,7 +42,7 @@ pub fn document(rows: &dyn StateRead, kind: &str, tenant: &str, name: &str) -> R
         (None, _) => return Ok(None),
     };
     let mut json = Vec::with_capacity(row.value.len() + 256);
-    write(&mut json, kind, tenant, name, &row)?;
+    write(&mut json, rows, kind, tenant, name, &row)?;
     Ok(Some(KeyAnswer { json, revision: row.revision }))
 }
 
@@ -51,14 +51,18 @@ fn kind_of(name: &str) -> Result<DocumentKind> {
         .ok_or_else(|| QueryError::Query(format!("internal error: unknown document kind {name:?}. Please report this bug")))
 }
 
-fn write(out: &mut Vec<u8>, kind: DocumentKind, tenant: &str, name: &str, row: &DocumentRow) -> Result<()> {
+fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: DocumentKind, tenant: &str, name: &str, row: &DocumentRow) -> Result<()> {
     let mut object = Object::new(out);
     match kind {
         DocumentKind::Settings => {
             // Settings that were never set are shown with their defaults.
-            let settings = if row.value.is_empty() { Ok(Settings::default()) } else { serde_json::from_slice(&row.value) };
-            let shown = settings.and_then(|settings| serde_json::to_vec(&settings));
-            object.members(&shown.map_err(|error| QueryError::Query(error.to_string()))?);
+            let failed = |error: serde_json::Error| QueryError::Query(error.to_string());
+            let mut settings =
+                if row.value.is_empty() { Settings::default() } else { serde_json::from_slice(&row.value).map_err(failed)? };
+            if !Settings::sets_size_bound(&row.value) {
+                settings.retention.tasks_bytes_max = super::meta(rows)?.default_tasks_bytes_max();
+            }
+            object.members(&serde_json::to_vec(&settings).map_err(failed)?);
         }
         DocumentKind::Template => object.text("name", name),
         _ => object.text("id", name),
@@ -75,6 +79,8 @@ fn write(out: &mut Vec<u8>, kind: DocumentKind, tenant: &str, name: &str, row: &
         object.time("last_at", row.last_wall_us);
         object.id("last_task_id", &row.last_task_id);
         object.text_or_null("last_error", &row.last_error);
+        array(object.value("owed"), &row.owed_wall_us, |out, at| super::json::time(out, *at));
+        object.number("dropped", row.dropped);
     }
     object.number("version", row.version);
     object.number("revision", row.revision);
@@ -90,7 +96,9 @@ pub fn documents(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     let kind = kind_of(&query.kind)?;
     query.check_tenant()?;
     let prefix = row::key::document(kind, &query.tenant, "");
-    by_name(rows, query, &prefix, |out, name, value| write(out, kind, &query.tenant, name, &row::decode::<DocumentRow>(value)?))
+    by_name(rows, query, &prefix, |out, name, value| {
+        write(out, rows, kind, &query.tenant, name, &row::decode::<DocumentRow>(value)?)
+    })
 }
 
 /// Returns at most `limit` schedules that are due at `wall_us`.
@@ -116,7 +124,7 @@ pub fn due_schedules(rows: &dyn StateRead, wall_us: u64, limit: usize) -> Result
     found.sort_unstable();
     let next_wall_us = found.drain(limit.min(found.len())..).map(|(_, due_us, _)| due_us).min().unwrap_or(next_wall_us);
     let mut schedules = vec![b'['];
-    for (_, due_us, key) in &found {
+    for (_, _, key) in &found {
         let (Some(row), Some((tenant, name))) = (get::<DocumentRow>(rows, Cf::Key, key)?, row::key::document_name(key)) else {
             continue;
         };
@@ -127,7 +135,10 @@ pub fn due_schedules(rows: &dyn StateRead, wall_us: u64, limit: usize) -> Result
         object.text("tenant", tenant);
         object.text("name", name);
         object.number("revision", row.revision);
-        object.number("due_us", *due_us);
+        object.number("due_us", row.next_wall_us);
+        if !row.owed_wall_us.is_empty() {
+            array(object.value("owed_us"), &row.owed_wall_us, |out, at| out.extend(at.to_string().bytes()));
+        }
         if row.value.len() <= LISTED_SCHEDULE_BYTES_MAX {
             object.raw("schedule", &row.value);
         }
@@ -157,7 +168,7 @@ pub fn pause_of(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     failed?;
     let Some((name, row)) = found else { return Ok(None) };
     let mut json = Vec::new();
-    write(&mut json, DocumentKind::Pause, "", &name, &row)?;
+    write(&mut json, rows, DocumentKind::Pause, "", &name, &row)?;
     Ok(Some(json))
 }
 

@@ -1,6 +1,6 @@
 //! Lists the tasks that a search finds page by page, and defines the pages and cursors that all lists use.
 
-use codec::row::StateRead;
+use codec::row::{Cf, StateRead, index};
 
 use super::json::Object;
 use super::search::{Search, TaskQuery};
@@ -8,6 +8,29 @@ use super::task::{Detail, write};
 use super::{QueryError, Result, limits, task_row};
 
 pub(super) const CURSOR_END: &[u8] = b"\0cursor";
+
+/// Returns up to `limit` tenants that have tasks, shorter names first, starting after the tenant `after`.
+///
+/// # Errors
+/// Fails if the index cannot be read.
+pub fn task_tenants(rows: &dyn StateRead, after: &str, limit: usize) -> Result<Vec<String>> {
+    if after.len() > usize::from(u8::MAX) {
+        return Ok(Vec::new());
+    }
+    let mut tenants: Vec<String> = Vec::new();
+    while tenants.len() < limit {
+        // This sorts after every time and id of the previous tenant.
+        let start = [&index::by_time_prefix(tenants.last().map_or(after, String::as_str))[..], &[u8::MAX; 25]].concat();
+        let mut next = None;
+        rows.scan(Cf::Index, &[index::BY_TIME], &start, &mut |key, _| {
+            next = key.get(2..2 + usize::from(key[1])).map(|name| String::from_utf8_lossy(name).into_owned());
+            false
+        })?;
+        let Some(tenant) = next else { break };
+        tenants.push(tenant);
+    }
+    Ok(tenants)
+}
 
 /// One page of a list.
 #[derive(Debug)]

@@ -70,7 +70,7 @@ pub use failures::tally;
 pub use graph::task_graph;
 pub use json::rfc3339;
 pub use key::{KeyAnswer, KeyPage, KeyQuery, key, key_at, keys, lease};
-pub use list::{Page, tasks};
+pub use list::{Page, task_tenants, tasks};
 pub use lock::{LockWaitStatus, lock, lock_outcome, lock_turn, locks};
 pub use memory::{memory_admissions, memory_standing, memory_waits};
 pub use metered::Metered;

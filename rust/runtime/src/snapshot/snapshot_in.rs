@@ -23,6 +23,17 @@ use crate::telemetry::Metrics;
 /// How long the files of an interrupted transfer are kept. No sender keeps its checkpoint longer than this.
 const IDLE: Duration = Duration::from_micros(2 * node::SNAPSHOT_RESUME_US);
 
+/// The time between two copies of the latest answer. Without a copy, a lost answer would keep its sender waiting for minutes.
+const ANSWER_PAUSE: Duration = Duration::from_secs(2);
+const ANSWER_COPIES: u32 = 300;
+
+/// The latest answer to a snapshot. Its sender ignores all copies after the first.
+pub(crate) struct Repeated {
+    to: u64,
+    answer: SnapshotAnswer,
+    copies_left: u32,
+}
+
 pub(crate) struct SnapshotReceiver {
     pub directory: Arc<DataDirectory>,
     pub state: Arc<StateCell>,
@@ -31,16 +42,21 @@ pub(crate) struct SnapshotReceiver {
     pub raft: RaftSender,
     pub metrics: Arc<Metrics>,
     pub transfers: Arc<Transfers>,
+    pub repeated: Option<Repeated>,
 }
 
 impl SnapshotReceiver {
     /// Receives one transfer at a time until all senders are dropped. A new offer aborts the current transfer.
-    pub(crate) fn run(self) {
+    pub(crate) fn run(mut self) {
         let mut current: Option<Incoming> = None;
         loop {
-            let (from, body) = match self.messages.recv_timeout(IDLE) {
+            let (from, body) = match self.messages.recv_timeout(if self.repeated.is_some() { ANSWER_PAUSE } else { IDLE }) {
                 Ok(message) => message,
                 Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) if self.repeated.is_some() => {
+                    self.repeat_answer();
+                    continue;
+                }
                 Err(RecvTimeoutError::Timeout) => {
                     current = None;
                     self.discard();
@@ -50,7 +66,7 @@ impl SnapshotReceiver {
             self.net.resume();
             match body {
                 PeerBody::SnapshotOffer(offer) => {
-                    current = None;
+                    (current, self.repeated) = (None, None);
                     let (transfer, index) = (offer.transfer, offer.index);
                     match self.begin(from, offer) {
                         Ok(begun) => current = self.go_on(begun),
@@ -75,9 +91,20 @@ impl SnapshotReceiver {
                         }
                     }
                 }
+                PeerBody::SnapshotAnswer(answer) => {
+                    self.repeated = Some(Repeated { to: from, answer, copies_left: ANSWER_COPIES })
+                }
                 _ => {}
             }
         }
+    }
+
+    fn repeat_answer(&mut self) {
+        let Some(mut repeated) = self.repeated.take() else { return };
+        // A copy that cannot be sent is followed by the next one.
+        let _ = self.net.send(repeated.to, Lane::Control, PeerBody::SnapshotAnswer(repeated.answer.clone()));
+        repeated.copies_left -= 1;
+        self.repeated = (repeated.copies_left > 0).then_some(repeated);
     }
 
     /// Starts a transfer. Reuses the files of an earlier transfer if they belong to the same checkpoint.
@@ -103,7 +130,7 @@ impl SnapshotReceiver {
     }
 
     /// Finishes the transfer if all files have arrived. Returns it if more chunks are expected.
-    fn go_on(&self, mut incoming: Incoming) -> Option<Incoming> {
+    fn go_on(&mut self, mut incoming: Incoming) -> Option<Incoming> {
         match incoming.complete() {
             Ok(false) => return Some(incoming),
             Ok(true) => self.finish(incoming),
@@ -112,7 +139,7 @@ impl SnapshotReceiver {
         None
     }
 
-    fn finish(&self, incoming: Incoming) {
+    fn finish(&mut self, incoming: Incoming) {
         failpoint::point!("runtime::snapshot_in::received");
         self.transfers.phase(Direction::In, "checking");
         let Incoming { from, offer, .. } = incoming;
@@ -147,11 +174,11 @@ impl SnapshotReceiver {
         }
     }
 
-    fn refuse(&self, to: u64, transfer: u64, index: u64, reason: String) {
+    fn refuse(&mut self, to: u64, transfer: u64, index: u64, reason: String) {
         log::warn!("rejected the snapshot from Raft id {to:016x}: {reason}. The sender will retry");
         self.transfers.end(Direction::In);
         let answer = SnapshotAnswer { transfer, index, installed: false, reason };
-        // Ignore a send error. It means that the connection is down, which the snapshot's sender detects by itself.
-        let _ = self.net.send(to, Lane::Control, PeerBody::SnapshotAnswer(answer));
+        self.repeated = Some(Repeated { to, answer, copies_left: ANSWER_COPIES });
+        self.repeat_answer();
     }
 }

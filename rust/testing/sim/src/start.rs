@@ -288,7 +288,8 @@ impl World {
         let voters = self.hosts.iter().filter(|h| !h.observer && h.part == Part::Member);
         let members = voters.map(member).collect();
         let machine_version = self.machine_version_max();
-        let bootstrap = Bootstrap { cluster_id: 7, members, wall_us: crate::clock::WALL_US, seed: None, machine_version };
+        let bootstrap =
+            Bootstrap { cluster_id: 7, members, wall_us: crate::clock::WALL_US, machine_version, ..Bootstrap::default() };
         let mut rows = Machine::bootstrap_rows(&bootstrap);
         for host in self.hosts.iter().filter(|h| h.observer) {
             let row = MemberRow {

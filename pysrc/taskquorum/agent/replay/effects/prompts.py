@@ -44,6 +44,8 @@ def prompt(doubt: Doubt, call: DurableCall) -> str:
     if call.earlier is not None or repeats is not None:
         in_common = _IN_COMMON.get(repeats[1], "") if repeats else ""
         lines.append(f"{EARLIER_CALL}{_earlier(call.earlier)}. This call is {_described(call.id, call.extra_notes)}.{in_common}")
+    elif doubt == "restart":
+        lines.append("No record of that call is left. After a restore from a backup, it may never have been made.")
     if call.own_key:
         lines.append(f"This is call number {call.id.n + 1} with that name and the key {call.own_key!r:.200}.")
     elif call.id.n:

@@ -96,6 +96,7 @@ impl Scenario {
             self.cluster.check_replay();
             self.cluster = seeded(&self.cluster);
             self.cluster.open_proposer();
+            self.cluster.run(vec![crate::common::release()]);
             self.cluster.check();
             return "> ok\n".into();
         }

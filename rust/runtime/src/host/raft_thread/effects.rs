@@ -56,6 +56,10 @@ impl RaftHost for Host {
     }
 
     fn send(&mut self, to: u64, lane: Lane, body: PeerBody) -> Result<(), Unsent> {
+        if matches!(body, PeerBody::SnapshotAnswer(_)) {
+            // The receiver of snapshots repeats the answer. If its queue is full, the next transfer has begun.
+            let _ = self.snapshots_in.try_send((to, body.clone()));
+        }
         self.net.send(to, lane, body).map_err(|error| match error {
             SendError::Full(body) => Unsent::Full(body),
             _ => Unsent::Gone,
