@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, get_type_hints
 
-from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, CLUSTER_HEADER
 from taskquorum.errors import MalformedError, ProblemError
 from taskquorum_server._http import Request
 from taskquorum_server.auth import tenancy
@@ -17,11 +17,13 @@ from taskquorum_server.auth.work_limits import INPUT_HEADER
 from taskquorum_server.http import blob_references, query, route_hints
 from taskquorum_server.http.call import Call, CallHooks
 from taskquorum_server.http.caller import Host
+from taskquorum_server.http.cluster_identity import ClusterIdentity
 from taskquorum_server.http.large_requests import LargeRequests, is_large
 from taskquorum_server.http.routing import Handler, Route, Router
 from taskquorum_server.node.node import refusal
 
 LOG = logging.getLogger("taskquorum.api")
+_CLUSTER_HEADER = CLUSTER_HEADER.lower()
 
 
 class App:
@@ -36,6 +38,7 @@ class App:
         self._hooks = hooks
         self._access = access
         self._handlers = {route: bind(route.handler, self.components) for route in router.routes}
+        self._identity = ClusterIdentity(host.node)
         self._large_bodies = LargeBodies(host.node, _refuse)
         self._large_requests = LargeRequests(host.lifetime.loop)
 
@@ -77,6 +80,9 @@ class App:
             # A fenced node serves only its status and diagnostics, because its state may be damaged (rust/node/src/integrity).
             if call.state.is_fenced and not route.process_only:
                 raise refusal(call.state)
+            # This check comes first, because another cluster would reject the token, and the client would then give up.
+            if (named_cluster := request.headers.get(_CLUSTER_HEADER)) is not None:
+                self._identity.check(named_cluster, route)
             self._authenticate(call, route, False)
         except ProblemError as problem:
             call.fail(problem)

@@ -13,6 +13,7 @@ from aiohttp import web
 
 from taskquorum import AsyncClient, Client, ServerUnreachableError
 from taskquorum.agent.worker.heartbeat import HeartbeatThread
+from taskquorum.client.cluster_pin import ClusterPin
 from taskquorum.client.transport import Credentials
 from taskquorum.common.lease import Lease
 from taskquorum_server.tools.certificates import init
@@ -73,6 +74,7 @@ async def test_requests_and_heartbeats_use_a_proxy_only_when_asked(
             beats = HeartbeatThread(
                 [url], Credentials(ca=ca), "agent", 1, 60_000, Lease(), on_lost=print, on_unregistered=print,
                 on_failure=print, on_reply=lambda _: loop.call_soon_threadsafe(replied.set), proxies=client.link.proxies,
+                pin=ClusterPin(),
             )  # fmt: skip
             beats.start()
             await asyncio.wait_for(replied.wait(), 60)
@@ -96,6 +98,7 @@ async def test_heartbeats_ignore_a_proxy_that_is_set_after_the_agent_has_started
         beats = HeartbeatThread(
             [f"http://{target}"], Credentials(), "agent", 1, 60_000, Lease(), on_lost=print, on_unregistered=print,
             on_failure=print, on_reply=lambda _: loop.call_soon_threadsafe(replied.set), proxies={f"http://{target}": None},
+            pin=ClusterPin(),
         )  # fmt: skip
         monkeypatch.setenv("TASKQUORUM_PROXY", proxy)
         beats.start()

@@ -13,6 +13,10 @@ const BACKOFF_MAX_MS = 1_000;
 const RETRY_AFTER_MAX_MS = 5_000;
 /** A refused stream is logged only if no stream of the client was refused for this long. */
 const REFUSALS_APART_MS = 60_000;
+const CLUSTER_HEADER = "Taskquorum-Cluster";
+const UNKNOWN_CLUSTER = "unknown";
+/** How often one request is sent again because a node has named the cluster's id. */
+const CLUSTER_CHANGES_MAX = 4;
 
 export interface Connection {
   /** A URL, several separated by commas, or a list. The default is `TASKQUORUM_SERVER`, or else `http://127.0.0.1:8080`. */
@@ -76,6 +80,8 @@ export class Link {
   readonly #liveness: readonly Liveness[];
   /** The open requests that may be sent again. Each is the function that ends it, with the index of its server. */
   readonly #repeatable = new Map<() => void, number>();
+  /** The only cluster that may handle the requests. It is undefined for a single address, where a new cluster is accepted. */
+  #cluster: string | undefined;
   #current = 0;
   #refusalsQuietUntil = 0;
   #hasReachedNode = false;
@@ -92,6 +98,7 @@ export class Link {
     this.tenant = tenant;
     this.timeoutMs = timeoutMs;
     this.#fetch = fetch;
+    if (new Set(this.servers).size > 1) this.#cluster = UNKNOWN_CLUSTER;
     // A single address is not watched. It is often a load balancer, where a probe and a request can reach different nodes.
     const watched = this.servers.length > 1 ? this.servers : [];
     this.#liveness = watched.map((server) => new Liveness((signal) => this.#checkHealth(server, signal)));
@@ -101,6 +108,11 @@ export class Link {
   get blobField(): string {
     this.headers["Taskquorum-Blob-Member"] ??= `$blob-${crypto.randomUUID()}`;
     return this.headers["Taskquorum-Blob-Member"];
+  }
+
+  /** The headers that name the cluster, for a sender that cannot learn its id by itself. They are empty until the id is known. */
+  get clusterHeaders(): Record<string, string> {
+    return this.#cluster === undefined || this.#cluster === UNKNOWN_CLUSTER ? {} : { [CLUSTER_HEADER]: this.#cluster };
   }
 
   /** The index of the server that gets the next request. */
@@ -255,7 +267,8 @@ export class Link {
     try {
       // Set `cache: "no-store"`, because some frameworks replace `fetch` with a version that caches responses.
       const options = { method: request.method, body: request.body, headers, redirect: "manual", cache: "no-store" } as const;
-      const response = await inTime((this.#fetch ?? fetch)(url, { ...options, signal: controller.signal }));
+      const send = () => (this.#fetch ?? fetch)(url, { ...options, signal: controller.signal });
+      const response = await inTime(this.#cluster === undefined ? send() : this.#inCluster(headers, send));
       liveness?.reset();
       if (!response.ok || response.headers.get("Content-Type")?.startsWith("text/html")) {
         const failure = rejected(response, await inTime(response.text()));
@@ -276,6 +289,20 @@ export class Link {
       signal?.removeEventListener("abort", abort);
       this.#repeatable.delete(onFrozen);
       if (!isComplete) abort();
+    }
+  }
+
+  /** Sends a request that names the pinned cluster, and sends it again if the node responds with the id to name. */
+  async #inCluster(headers: Headers, send: () => Promise<Response>): Promise<Response> {
+    for (let changes = 0; ; changes++) {
+      const named = this.#cluster;
+      headers.set(CLUSTER_HEADER, String(named));
+      const response = await send();
+      if (response.status !== 428 || changes === CLUSTER_CHANGES_MAX) return response;
+      const { problem } = rejected(response, await response.clone().text());
+      if (problem?.code !== "cluster_id_required") return response;
+      // A concurrent request may have pinned another cluster in the meantime.
+      if (this.#cluster === named) this.#cluster = problem.cluster_id;
     }
   }
 

@@ -133,6 +133,8 @@ class DirectPosts:
 
     def _send(self, connection: _Connection, path: str, body: bytes, then: Then) -> None:
         self._busy[connection], connection.used_at, (base, lines) = then, self._loop.time(), connection.head
+        for name, value in self._link.pin.headers.items():
+            lines += f"{name}: {value}\r\n".encode()
         request = b"POST %b%b HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b" % (base, path.encode(), lines, len(body), body)
         connection.transport.write(request)
         self._watchdog = self._watchdog or self._loop.call_later(1, self._end_overdue)

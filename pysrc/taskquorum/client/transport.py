@@ -14,7 +14,7 @@ import os
 import random
 import ssl
 import time
-from collections.abc import AsyncGenerator, Coroutine, Iterator, Mapping
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -26,6 +26,7 @@ import orjson
 from yarl import URL
 
 from taskquorum.client.ca_file import CaFile
+from taskquorum.client.cluster_pin import ClusterPin
 from taskquorum.client.connections import Connections, Unanswered, is_unconnected
 from taskquorum.client.liveness import Liveness, expire
 from taskquorum.client.long_polls import LongPolls
@@ -38,6 +39,7 @@ from taskquorum.common.logs import escape_records
 from taskquorum.common.protocol import (
     BATCH_BODY_BYTES_MAX,
     BLOB_PART_BYTES_MAX,
+    CLUSTER_HEADER,
     MIN_REVISION_HEADER,
     REPEATABLE_HEADER,
     WAIT_MS_MAX,
@@ -95,6 +97,8 @@ UNREACHABLE_WARNING_S = 0.15
 """How long a new client's connections must keep failing before it warns. It has tried every address by then."""
 REFUSALS_APART_S = 60.0
 """A refused stream is logged only if no stream of the client was refused for this long."""
+CLUSTER_CHANGES_MAX = 4
+"""How often one request is sent again because a node has named the cluster's id."""
 _PROXY_TIMEOUTS = (408, 504, 524)
 _EVENTS = "text/event-stream"
 
@@ -191,17 +195,22 @@ class Link:
         credentials: Credentials = Credentials(),
         names_refusals: bool = False,
         blob_member: str = MEMBER,
+        pin: ClusterPin | None = None,
     ) -> None:
         """`timeout_s` limits the total time of each call with all its retries, in addition to any `wait_ms`.
 
         A call that times out raises ServerUnreachableError. With `names_refusals`, a call that the cluster kept rejecting raises
         StillBusyError or StillUnavailableError instead. Agents turn this off, because they would not retry those two errors.
-        `blob_member` is the name of the field that marks a blob reference in JSON.
+        `blob_member` is the name of the field that marks a blob reference in JSON. Links with the same `pin` use the same
+        cluster.
         """
         self._blob_member = blob_member
         self._names_refusals = names_refusals
         urls = parse_servers(servers)
         self.servers = [without_userinfo(url) for url in urls]
+        self.pin = pin or ClusterPin()
+        self._names_cluster = len(set(self.servers)) > 1
+        """False for a single address, where a new cluster is accepted."""
         self.basic_credentials = {without_userinfo(url): basic_credentials(urlsplit(url), "Authorization") for url in urls}
         """For each server, the header for the user and password in its URL, which a reverse proxy may ask for."""
         self._ca_file: CaFile | None = None
@@ -357,7 +366,22 @@ class Link:
         session = self.session()
         if pool is not None:
             session = pool.session()
-        return session.request(method, url, headers=headers, **options)
+        if not self._names_cluster:
+            return session.request(method, url, headers=headers, **options)
+        return self._in_cluster(lambda named: session.request(method, url, headers=headers | {CLUSTER_HEADER: named}, **options))
+
+    @contextlib.asynccontextmanager
+    async def _in_cluster(
+        self, send: Callable[[str], AbstractAsyncContextManager[aiohttp.ClientResponse]]
+    ) -> AsyncGenerator[aiohttp.ClientResponse]:
+        """Sends a request that names the pinned cluster, and sends it again if the node responds with the id to name."""
+        for changes_left in range(CLUSTER_CHANGES_MAX, -1, -1):
+            named = self.pin.cluster_id
+            async with send(named) as response:
+                may_follow = response.status == 428 and changes_left > 0
+                if not (may_follow and self.pin.follow(named, self._problem(response, await response.read()))):
+                    yield response
+                    return
 
     def _watch(self, server: str) -> Liveness | None:
         """Returns the watch for a frozen server, or None if the client has no other server to move to.

@@ -59,7 +59,8 @@ class Problem(Struct):
     describes a deadlock. `oldest` and `newest` give the range that can still be read. `scopes` lists the scopes of which the
     token needs one. `current_turn` is the id of the task that occupies a busy session. `resume_at_cluster_us` is the cluster time
     until which a parent should be suspended, because there is no memory for its children. With `waits_in_slot`, the
-    parent has already added children, so its agent should repeat the request instead.
+    parent has already added children, so its agent should repeat the request instead. `cluster_id` is the id that the
+    header `Taskquorum-Cluster` must name.
     """
 
     type: str
@@ -85,3 +86,4 @@ class Problem(Struct):
     current_turn: str | UnsetType = UNSET
     resume_at_cluster_us: int | UnsetType = UNSET
     waits_in_slot: bool | UnsetType = UNSET
+    cluster_id: str | UnsetType = UNSET

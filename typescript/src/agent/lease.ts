@@ -17,19 +17,21 @@ const USABLE_SHARE = 0.75;
 const PROGRAM = `
   const { parentPort, workerData } = process.getBuiltinModule("node:worker_threads");
   const { urls, headers, agent_epoch, heartbeat_ms, hasLoadLabel } = workerData;
-  let [held, server, intervalMs] = [[], workerData.server, heartbeat_ms];
+  let [held, server, clusterHeaders, intervalMs] = [[], workerData.server, workerData.clusterHeaders, heartbeat_ms];
   const meter = new (${LOAD_METER_SOURCE})("/");
-  parentPort.on("message", (message) => ({ held = held, server = server } = message));
+  parentPort.on("message", (message) => ({ held = held, server = server, clusterHeaders = clusterHeaders } = message));
   async function beat() {
     const used = server;
     const [sent, sentAt] = [held, [Date.now(), performance.timeOrigin + performance.now()]];
     let pauseMs = 50;
     try {
       const load = hasLoadLabel ? meter.read() : undefined;
-      const request = { method: "POST", headers, body: JSON.stringify({ agent_epoch, held: sent, load }) };
+      const text = JSON.stringify({ agent_epoch, held: sent, load });
+      const request = { method: "POST", headers: { ...headers, ...clusterHeaders }, body: text };
       const response = await fetch(urls[used], { ...request, signal: AbortSignal.timeout(Math.max(1000, 2 * heartbeat_ms)) });
       const body = await response.json();
-      if (response.status >= 500 || response.status === 429 || !(response.ok || body.code)) throw new Error();
+      if (response.status === 428) parentPort.postMessage({ isClusterOutdated: true });
+      if (response.status >= 500 || [428, 429].includes(response.status) || !(response.ok || body.code)) throw new Error();
       parentPort.postMessage(response.ok ? { sent, sentAt, answer: body } : { problem: body });
       pauseMs = intervalMs = body.heartbeat_ms ?? intervalMs;
     } catch (error) {
@@ -44,7 +46,10 @@ const PROGRAM = `
 export type Held = { task_id: string; epoch: number };
 type Clocks = [wallMs: number, steadyMs: number];
 type Message =
-  { sent: Held[]; sentAt: Clocks; answer: wire.HeartbeatAnswer } | { problem: wire.Problem } | { silentServer: number };
+  | { sent: Held[]; sentAt: Clocks; answer: wire.HeartbeatAnswer }
+  | { problem: wire.Problem }
+  | { silentServer: number }
+  | { isClusterOutdated: true };
 
 /**
  * Returns the times of the wall clock and the monotonic clock. The lease must be valid on both, because the monotonic clock can
@@ -68,14 +73,15 @@ export class Lease {
     this.#extend(sentAt, registered.lease_ms);
     const urls = link.servers.map((server) => `${server}${path}/heartbeat`);
     const headers = { ...link.headers, "Content-Type": "application/json" };
-    const workerData = { ...registered, urls, headers, hasLoadLabel, server: link.current };
+    const workerData = { ...registered, urls, headers, hasLoadLabel, server: link.current, clusterHeaders: link.clusterHeaders };
     // The thread needs none of the loaders and hooks with which the process was started.
     this.#thread = new Worker(PROGRAM, { eval: true, workerData, execArgv: [], env: {} });
     this.#thread.on("error", events.failed).on("message", (message: Message) => {
       if ("problem" in message) return events.rejected(message.problem);
       if ("silentServer" in message) return link.leave(message.silentServer);
+      if ("isClusterOutdated" in message) return this.#thread.postMessage({ clusterHeaders: link.clusterHeaders });
       // Heartbeats follow the other requests, so that they notice when the node of those requests freezes.
-      this.#thread.postMessage({ server: link.current });
+      this.#thread.postMessage({ server: link.current, clusterHeaders: link.clusterHeaders });
       // `renewed` stops any revoked attempts. Call it before extending the lease, which would let them continue.
       events.renewed(message.sent, message.answer);
       this.#extend(message.sentAt, message.answer.lease_ms);

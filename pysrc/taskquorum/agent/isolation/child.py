@@ -187,6 +187,9 @@ class _Child:
             "internal error: an isolated process tried to start another isolated process. Please report this bug."
         )
 
+    def use_cluster(self, cluster_id: str) -> None:
+        self._link.pin.cluster_id = cluster_id
+
     def announce(self, last_number: int) -> None:
         if self._attempt is not None:
             self._attempt.context._state.announce(last_number)

@@ -41,6 +41,7 @@ from taskquorum.agent.runner.outcome import Ended, Stop, failure, timed_out
 from taskquorum.agent.runner.running_attempt import Attempt
 from taskquorum.agent.runtime.callers import run_in_thread
 from taskquorum.agent.runtime.callers import spawn as spawn_task
+from taskquorum.client.cluster_pin import ClusterPin
 from taskquorum.common import greenlets
 from taskquorum.common.blob import MEMBER_BYTES
 from taskquorum.common.lease import Lease
@@ -67,9 +68,12 @@ log = logging.getLogger("taskquorum.agent")
 class Processes:
     """The child processes of one agent."""
 
-    def __init__(self, config: AgentConfig, types: Mapping[str, TaskType], lease: Lease, output: OutputSender) -> None:
+    def __init__(
+        self, config: AgentConfig, types: Mapping[str, TaskType], lease: Lease, output: OutputSender, pin: ClusterPin
+    ) -> None:
         """Raises ValueError if an isolated function cannot be imported by a child process, or if the agent lacks GPUs."""
         self._config = config
+        self._pin = pin
         self._lease = lease
         self._output = output
         self._functions = {name: _pickled(name, kind) for name, kind in types.items() if kind.isolated}
@@ -87,6 +91,7 @@ class Processes:
             if not child.is_alive:
                 await self._end_surplus()
                 await child.start(self._config, any(b"__main__" in function for function in self._functions.values()))
+            child.use_cluster(self._pin.cluster_id)
             ended = await child.run(attempt, self._functions[attempt.context.task_type])
             if not child.is_alive:
                 child.cancel_kill()
@@ -252,6 +257,9 @@ class ChildProcess:
             await _wait_for(watchdog)
 
         self._watching = spawn_task(self._loop, watch())
+
+    def use_cluster(self, cluster_id: str) -> None:
+        self._send("use_cluster", cluster_id=cluster_id)
 
     def _send(self, kind: str, **more: Any) -> None:
         if self._writer is not None and not self._writer.is_closing():

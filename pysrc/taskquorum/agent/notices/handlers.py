@@ -14,6 +14,7 @@ from taskquorum.agent.notices.announcer import HANDLER_LABEL, Announcer
 from taskquorum.agent.notices.failures import Failures
 from taskquorum.agent.notices.subscription import Subscription
 from taskquorum.client.async_client import AsyncClient
+from taskquorum.client.cluster_pin import ClusterPin
 from taskquorum.common.protocol import DEFAULT_TENANT, TENANT_LABEL
 from taskquorum.errors import ForbiddenError, InvalidError, TaskquorumError
 
@@ -31,8 +32,9 @@ log = logging.getLogger("taskquorum.agent")
 class Handlers:
     """All handlers of one agent."""
 
-    def __init__(self, config: AgentConfig, subscriptions: Mapping[str, Subscription]) -> None:
+    def __init__(self, config: AgentConfig, subscriptions: Mapping[str, Subscription], pin: ClusterPin) -> None:
         self._client = AsyncClient(config.servers, token=config.token, ca=config.ca, tenant=config.labels.get(TENANT_LABEL))
+        self._client.link.pin = pin
         self._handlers = [_Handler(self._client, name, one) for name, one in subscriptions.items()]
         self._running: list[asyncio.Task[None]] = []
 

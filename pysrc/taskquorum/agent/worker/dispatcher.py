@@ -91,7 +91,7 @@ class Dispatcher:
         self._requests.has_free_slot = lambda: len(self._attempts) < config.slots and self._retirement.has_room()
         self._outbox = Outbox(self._lease)
         self._bidding = Bidding(bidders, self._wake)
-        self._processes = Processes(config, types, self._lease, self._output)
+        self._processes = Processes(config, types, self._lease, self._output, link.pin)
         self._executor = Executor(types, self._link, self._processes.run, self._on_end)
         self._executor.kept.slots = int(config.slots)
         self._stops = StopConfirmations(link, config.id, self._executor.working)

@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 import orjson
 
 from taskquorum.agent.worker.machine_load import Load
+from taskquorum.client.cluster_pin import ClusterPin
 from taskquorum.client.transport import Credentials
 from taskquorum.common.forward_proxy import ForwardProxy, basic_credentials
 from taskquorum.common.lease import Key, Lease, lease_clock
@@ -57,6 +58,7 @@ class HeartbeatThread:
         lease: Lease,
         *,
         proxies: Mapping[str, ForwardProxy | None],
+        pin: ClusterPin,
         on_reply: Callable[[Mapping[str, Any]], None],
         on_lost: Callable[[Sequence[Key]], None],
         on_unregistered: Callable[[ProblemError], None],
@@ -72,6 +74,7 @@ class HeartbeatThread:
         # The proxies are those of the agent's link, so that a task that sets a variable cannot divert the heartbeats.
         self._proxies = {server: proxies[without_userinfo(server)] for server in servers}
         self._credentials = credentials
+        self._pin = pin
         self._headers = {"Content-Type": "application/json", **credentials.headers}
         self._path = f"{API_BASE}/agents/{segment(agent_id)}/heartbeat"
         self._agent_id = agent_id
@@ -212,7 +215,7 @@ class HeartbeatThread:
     def _post(self, body: bytes) -> tuple[int, dict[str, Any]]:
         if self._connection is None:
             self._connection = self._connect(self._servers[0])
-        self._connection.request("POST", self._base + self._path, body, self._headers | self._route_headers)
+        self._connection.request("POST", self._base + self._path, body, self._headers | self._route_headers | self._pin.headers)
         response = self._connection.getresponse()
         raw = response.read(ANSWER_BYTES_MAX)
         answer = orjson.loads(raw) if raw else {}

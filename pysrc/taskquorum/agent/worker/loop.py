@@ -58,7 +58,6 @@ class AgentLoop:
         publications: Mapping[str, bytes] = {},
         subscriptions: Mapping[str, Subscription] = {},
     ) -> None:
-        self._handlers = Handlers(config, subscriptions) if subscriptions else None
         self._publications = publications
         self._publishing: asyncio.Task[None] | None = None
         self._retirement = retirement or Retirement(config)
@@ -66,6 +65,7 @@ class AgentLoop:
         self._task_types = ", ".join(sorted(types))
         self._loop = asyncio.get_running_loop()
         self._link = Link(config.servers, credentials=Credentials(config.token, config.ca))
+        self._handlers = Handlers(config, subscriptions, self._link.pin) if subscriptions else None
         self._registration = Registration(config, types, self._link)
         self._lease = Lease()
         self._departure = Departure(config, self._link, self._retirement)
@@ -75,7 +75,7 @@ class AgentLoop:
             bidders,
             counts,
             link=self._link,
-            output_link=Link(config.servers, credentials=self._link.credentials),
+            output_link=Link(config.servers, credentials=self._link.credentials, pin=self._link.pin),
             lease=self._lease,
             retirement=self._retirement,
             departure=self._departure,
@@ -199,6 +199,7 @@ class AgentLoop:
             granted.heartbeat_ms,
             self._lease,
             proxies=self._link.proxies,
+            pin=self._link.pin,
             on_reply=call(self._dispatcher.on_heartbeat),
             on_lost=call(self._on_lost),
             on_unregistered=call(self._on_unregistered),
