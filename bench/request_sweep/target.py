@@ -15,6 +15,7 @@ from bench.request_sweep.case import AGENT, AGENT_EPOCH, FINISHED_TASK, RUNNING_
 from bench.request_sweep.probed_node import TICK_S, open_probe
 from taskquorum.common.protocol import JOURNAL_LABEL, STEPS_LABEL
 from taskquorum_server._native import BUDGET_UNITS_MAX
+from taskquorum_server.features.documents.schema import Retention
 from tests.support.checkout import ROOT
 from tests.support.cluster import QUICK_ELECTIONS, Cluster, Node
 
@@ -168,7 +169,7 @@ class Target:
     def clean_up(self, case: Case, status: int, raw: bytes) -> None:
         """Keeps the state small, so that the cap measures requests and not what a cluster stores."""
         if case.path == "/settings":
-            self._call("PUT", "/settings", {})
+            self._call("PUT", "/settings", {"retention": dict.fromkeys(Retention.__struct_fields__), "currency": "USD"})
         if case.path == "/agents" and status in (200, 201):
             self.leader.try_call("DELETE", f"/agents/{json.loads(raw)['agent_id']}")
         if not 200 <= status < 300 or not case.path.startswith(("/tasks/distributed", "/txn")):

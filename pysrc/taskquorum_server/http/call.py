@@ -169,7 +169,7 @@ class Call(Caller):
             self.propose(current, then, retries_left - 1)
 
         is_first = retries_left == IF_MATCH_RETRIES_MAX
-        if self._is_audited and is_first and self._matches_any and getattr(command, "condition", None) == ANY_REVISION:
+        if self._is_audited and is_first and self.matches_any and getattr(command, "condition", None) == ANY_REVISION:
             # Do not audit the first proposal for `If-Match: *`. It always fails, and only finds the object's current revision.
             # The retry with that revision is audited.
             Caller.propose_all(self, (command,), retry, self.fail)
@@ -177,7 +177,7 @@ class Call(Caller):
             self.propose_all((command,), ended, self.fail)
 
     @property
-    def _matches_any(self) -> bool:
+    def matches_any(self) -> bool:
         return self.request.headers.get("if-match", "").strip() == "*"
 
     def _is_if_match_any_race(self, outcome: Outcome) -> bool:
@@ -186,7 +186,7 @@ class Call(Caller):
         A command can only require an exact revision, not mere existence. The retry therefore uses the current revision, which the
         rejection reports.
         """
-        return self._matches_any and outcome.refusal == Refusal.PRECONDITION_FAILED and outcome.key_revision > 0
+        return self.matches_any and outcome.refusal == Refusal.PRECONDITION_FAILED and outcome.key_revision > 0
 
     def propose_all(self, commands: Sequence[cmd.Command], then: OnOutcomes, failed: Failed) -> None:
         """Authorizes the commands and proposes them like `Node.propose`. An audited request adds its audit record to the same

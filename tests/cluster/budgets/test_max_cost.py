@@ -102,4 +102,4 @@ def test_settings_without_a_currency_keep_it():
         other, euro = {"retention": {"tasks_max": 9}}, {"currency": "EUR"}
         bodies = [other, euro, other, {"currency": "USD"}, euro, {}]
         found = [client.put_document("settings", "", body)["currency"] for body in bodies]
-    assert found == ["USD", "EUR", "EUR", "USD", "EUR", "USD"]
+    assert found == ["USD", "EUR", "EUR", "USD", "EUR", "EUR"]

@@ -35,7 +35,8 @@ def test_settings_are_replicated_and_validated(shared: Cluster) -> None:
     assert leader.call("PUT", "/settings", {}, **{"If-Match": '"1"'}).status == 412
     refused = leader.call("PUT", "/settings", {"weights": {"match": 1}})
     assert (refused.status, refused.body["field"]) == (422, "/weights")
-    back = leader.call("PUT", "/settings", {}, **{"If-Match": written.headers["etag"]}).body
+    reset = {"retention": {"tasks_max": None}}
+    back = leader.call("PUT", "/settings", reset, **{"If-Match": written.headers["etag"]}).body
     assert back["retention"] == defaults["retention"]
 
 

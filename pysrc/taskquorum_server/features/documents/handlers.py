@@ -1,7 +1,7 @@
 """Handlers for configuration documents: settings, tenants, pauses, templates and schedules.
 
 All kinds are read, listed and deleted in the same way, and differ only in how a body is validated. A write replaces the whole
-document.
+document. The settings are an exception, and are written by `settings.py`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
-from taskquorum.common.money import DEFAULT_CURRENCY
 from taskquorum.errors import InvalidError, NotFoundError, ProblemError
 from taskquorum_server._native import StateReader
 from taskquorum_server.features.documents import schema, templates, tenant_use
@@ -44,7 +43,7 @@ next due time (wall clock, µs). For other documents it returns 0.
 """
 CheckReferences = Callable[[StateReader, NodeContext, Any, str], None]
 """Callback that raises ProblemError if a request body refers to an object that the tenant does not have. It is called after this
-node has caught up with the leader, and may complete the body from the stored state.
+node has caught up with the leader.
 """
 
 
@@ -129,12 +128,6 @@ class Documents:
         lists.answer(call, call.state.documents, {"kind": self.kind, "tenant": tenant})
 
 
-def _keep_currency(state: StateReader, planning: NodeContext, body: Settings, tenant: str) -> None:
-    """Keeps the currency unless the body names one or is empty. Clients that do not know the field leave it out."""
-    if body.currency is UNSET and body != Settings() and planning.currency() != DEFAULT_CURRENCY:
-        body.currency = planning.currency()
-
-
 def _check_pause(body: Pause, tenant: str) -> int:
     targets = [value for value in (body.task_type, body.tenant, body.label) if value is not UNSET]
     if len(targets) + body.all != 1:
@@ -194,7 +187,7 @@ def _check_submit(body: bytes, pointer: str, context: PlanningContext | None = N
         raise
 
 
-SETTINGS: Final = Documents("settings", msgspec.json.Decoder(Settings), schema.SettingsShown, check_references=_keep_currency)
+SETTINGS: Final = Documents("settings", msgspec.json.Decoder(Settings), schema.SettingsShown)
 TENANTS: Final = Documents("tenant", msgspec.json.Decoder(Tenant), schema.TenantShown, check_unused=tenant_use.check_unused)
 PAUSES: Final = Documents("pause", msgspec.json.Decoder(Pause), schema.PauseShown, _check_pause)
 TEMPLATES: Final = Documents(

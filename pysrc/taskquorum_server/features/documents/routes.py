@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from taskquorum_server.auth.permissions import LOOKS, OPERATES, READS, SUBMITS, all_tenants, own_tenant
-from taskquorum_server.features.documents import handlers, schema, templates
+from taskquorum_server.features.documents import handlers, schema, settings, templates
 from taskquorum_server.http.route_table import CONDITIONS, LOCAL, SEEN, document_routes, route
 
 ROUTES: Final = (
     route(
-        "put_settings", "PUT", "/settings", handlers.SETTINGS.put, "Replace the cluster's settings", "operator",
+        "put_settings", "PUT", "/settings", settings.put, "Replace the cluster's settings", "operator",
         {200: schema.SettingsShown, 201: schema.SettingsShown}, headers=CONDITIONS, body=schema.Settings,
         body_required=True, permission=all_tenants("operate"),
     ),
