@@ -4,7 +4,7 @@ A reference is an object with a field whose value is the blob's SHA-256. The cli
 `Taskquorum-Blob-Member` header, like a multipart boundary, so user data never needs escaping. Without the header, a request
 contains no references, and responses show references as `$blob`.
 
-Only `declared` writes the stored form of a reference (`codec::blob`), and that form never appears in a response.
+Only `declared` and `kept` write the stored form of a reference (`codec::blob`), and that form never appears in a response.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from taskquorum.errors import MalformedError
 from taskquorum_server._native import BLOB_REFERENCE
 from taskquorum_server.process.turns import paced
 
+SHOWN_NAME: Final = b'"$blob"'
 _HEADER: Final = "taskquorum-blob-member"
 _NAME: Final = re.compile(r"\$[\w-]{1,63}", re.ASCII)
 _STORED: Final = BLOB_REFERENCE.encode()
@@ -25,6 +26,8 @@ _STORED_NAME: Final = _STORED.split(b'"')[1]
 # would not work, because it is lost when a template's JSON is decoded and encoded again.
 _USERS_MEMBER: Final = re.compile(rb'%b(?=~*"\s*:)' % re.escape(_STORED_NAME))
 _ESCAPED_MEMBER: Final = re.compile(rb'%b~(?=~*"\s*:)' % re.escape(_STORED_NAME))
+_STORED_HASH: Final = re.compile(rb'%b([0-9a-f]{64})"' % re.escape(_STORED))
+_SHOWN_HASH: Final = re.compile(rb'%b(?<!\\%b)\s*+:\s*+"([0-9a-f]{64})"' % (re.escape(SHOWN_NAME), re.escape(SHOWN_NAME)))
 
 
 def declared(body: bytes, headers: Mapping[str, str]) -> bytes:
@@ -39,6 +42,14 @@ def declared(body: bytes, headers: Mapping[str, str]) -> bytes:
     name = b'"%b"' % re.escape(member)
     between = _split(re.compile(rb'%b(?<!\\%b)\s*+:\s*+"(?=[0-9a-f]{64}")' % (name, name)), body)
     return _STORED.join([_escaped(text) for text in paced(between)])
+
+
+def kept(edited: bytes, stored: bytes) -> bytes:
+    """Turns the `$blob` fields of an edited document back into references, but only to blobs that `stored` refers to."""
+    hashes = set(_STORED_HASH.findall(stored))
+    if not hashes:
+        return edited
+    return _SHOWN_HASH.sub(lambda match: b'%b%b"' % (_STORED, match[1]) if match[1] in hashes else match[0], edited)
 
 
 def shown(body: bytes, headers: Mapping[str, str]) -> bytes:

@@ -30,7 +30,7 @@ from taskquorum_server.features.tasks import normalize
 from taskquorum_server.features.tasks.decompose import PlanningContext
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.features.tasks.planning_context import NodeContext
-from taskquorum_server.http import lists, reads
+from taskquorum_server.http import blob_references, lists, reads
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.put_bodies import decode_put
 from taskquorum_server.node import commands as cmd
@@ -57,6 +57,8 @@ class Documents:
     check: Check = lambda body, tenant: 0
     scoped: bool = False
     """True if each tenant has its own documents of this kind."""
+    has_blobs: bool = False
+    """True if the document can refer to blobs."""
     check_references: CheckReferences | None = None
     check_unused: Callable[[StateReader, str], None] | None = None
     """Raises ProblemError if the document with this name must not be deleted yet. It may run on another thread."""
@@ -84,12 +86,16 @@ class Documents:
         def applied(outcome: Outcome) -> None:
             self._show(call, tenant, name, 201 if outcome.key_version == 1 else 200)
 
+        may_show_blobs = self.has_blobs and blob_references.SHOWN_NAME in call.request.body
+
         def put() -> None:
+            if may_show_blobs and (stored := call.state.document(self.kind, tenant, name)[1]) is not None:
+                command.value = self.decoder.decode(blob_references.kept(msgspec.json.encode(body), stored))
             if self.check_references is not None:
                 self.check_references(call.state, planning, body, tenant)
             call.propose(command, applied)
 
-        if self.check_references is None:
+        if self.check_references is None and not may_show_blobs:
             put()
         else:
             call.node.await_read_index(put, call.fail)
@@ -191,7 +197,7 @@ SETTINGS: Final = Documents("settings", msgspec.json.Decoder(Settings), schema.S
 TENANTS: Final = Documents("tenant", msgspec.json.Decoder(Tenant), schema.TenantShown, check_unused=tenant_use.check_unused)
 PAUSES: Final = Documents("pause", msgspec.json.Decoder(Pause), schema.PauseShown, _check_pause)
 TEMPLATES: Final = Documents(
-    "template", msgspec.json.Decoder(templates.Template), schema.TemplateShown, _check_template, scoped=True
+    "template", msgspec.json.Decoder(templates.Template), schema.TemplateShown, _check_template, scoped=True, has_blobs=True
 )
 SCHEDULES: Final = Documents(
     "schedule",
@@ -199,5 +205,6 @@ SCHEDULES: Final = Documents(
     schema.ScheduleShown,
     _check_schedule,
     scoped=True,
+    has_blobs=True,
     check_references=_check_schedule_references,
 )
