@@ -191,7 +191,9 @@ def test_a_schedule_is_created_inspected_changed_and_deleted(client: Client, pag
     dialog.get_by_label("Interval").fill("5400")
     dialog.get_by_role("button", name="Save").click()
     page.see("every 90 min")
-    assert client.document("schedules", name)["task"]["task_data"] == 9007199254740993
+    stored = client.document("schedules", name)
+    assert stored["task"]["task_data"] == 9007199254740993
+    assert not stored.keys() & {"overlap", "catch_up_ms"}
 
     page.page.get_by_role("button", name="Delete").click()
     dialog.get_by_role("button", name="Delete").click()

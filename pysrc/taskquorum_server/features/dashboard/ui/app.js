@@ -182,6 +182,10 @@ function draw() {
   show(at("asking"), inbox.data?.count ? h("b", null, number(inbox.data.count), inbox.data.more && "+") : null);
   show(at("node"), connection());
   show(at("lost"), !live.connected && live.heardAt !== null && lost(live.heardAt));
+  show(
+    at("held"),
+    alerts(live.status).some((/** @type {{name: string}} */ alert) => alert.name === "restore_unconfirmed") && onHold(),
+  );
   show(at("title"), name);
   drawTenants();
   const problem = content?.problem ?? null;
@@ -212,6 +216,16 @@ function connection() {
   const waiting = live.heardAt === null ? state("connecting", "idle") : state("not connected", "bad");
   return [live.connected ? state("live", "good") : waiting, " ", h("b", null, live.nodeId ?? "")];
 }
+
+const onHold = () =>
+  h(
+    "p",
+    null,
+    h("b", null, "This cluster was restored from a backup, and is on hold."),
+    " It only serves reads until an administrator runs ",
+    h("code", null, "taskquorum cluster confirm-restore"),
+    ".",
+  );
 
 /**
  * Draws the notice that the dashboard's node is unreachable, with the age of the data and links to the other nodes.

@@ -10,15 +10,28 @@ import { href, reload, tenant } from "../route.js";
 
 /**
  * @typedef {{id: string, task: {task_type?: string, template?: string}, cron?: string | null, every_ms?: number | null,
- *   timezone: string, overlap: "skip" | "queue" | "cancel", catch_up_ms: number, next_at: string | null, last_at: string | null,
- *   last_task_id: string | null, last_error: string | null, paused?: boolean, revision: number}} Schedule
+ *   timezone: string, overlap?: "skip" | "queue" | "cancel", catch_up_ms?: number, next_at: string | null,
+ *   last_at: string | null, last_task_id: string | null, last_error: string | null, paused?: boolean, owed?: string[],
+ *   dropped?: number, revision: number}} Schedule
  */
 /** @typedef {{code: string, message: string}} Failure */
 /** @typedef {{id: string, status: string, created_at: string, completed_at: string | null, error: Failure | null}} Run */
 /** @typedef {{items: Schedule[], next_cursor: string | null} | {schedule: Schedule, runs: Run[]}} Data */
 /** @typedef {import("../route.js").Place} Place */
 
-const OVERLAP = { skip: "Skip the new run", queue: "Start the new run afterwards", cancel: "Cancel the previous run" };
+const OVERLAP = {
+  "": "Owe the new run, and start it afterwards (default)",
+  skip: "Skip the new run",
+  queue: "Submit the new run at once, and let it wait",
+  cancel: "Cancel the previous run",
+};
+
+/**
+ * Returns the options that the schedule's author chose. Release 0.8.0 stored `skip` and 60 seconds if there were none.
+ * @param {Partial<Schedule>} schedule
+ * @returns {Partial<Schedule>}
+ */
+const chosen = ({ overlap, catch_up_ms }) => (overlap === "skip" && catch_up_ms === 60_000 ? {} : { overlap, catch_up_ms });
 
 /** @param {Data | null} data */
 export const title = (data) => (data && "schedule" in data ? `Schedule ${data.schedule.id}` : "Schedules");
@@ -71,6 +84,8 @@ async function edit(schedule) {
   /** @type {(name: string, value: unknown, more?: object) => Element} */
   const input = (name, value, more) => h("input", { name, value, autocomplete: "off", ...more });
   const seconds = { type: "number", min: 0, step: "any" };
+  const { overlap = "", catch_up_ms } = chosen(schedule ?? {});
+  const late = input("late", catch_up_ms === undefined ? "" : catch_up_ms / 1000, { ...seconds, placeholder: "No limit" });
   const saved = await ask({
     title: schedule ? `Edit the schedule ${schedule.id}` : "New schedule",
     text: ["Enter either a cron expression or an interval."],
@@ -79,8 +94,8 @@ async function edit(schedule) {
       field("Cron expression", input("cron", schedule?.cron, { placeholder: "30 2 * * *" })),
       field("Time zone", input("timezone", schedule?.timezone ?? "UTC", { required: true })),
       field("Interval in seconds", input("every", schedule?.every_ms ? schedule.every_ms / 1000 : "", seconds)),
-      field("If the previous run has not finished", choice("overlap", Object.entries(OVERLAP), schedule?.overlap)),
-      field("Start a missed run up to this many seconds late", input("late", (schedule?.catch_up_ms ?? 60_000) / 1000, seconds)),
+      field("If the previous run has not finished", choice("overlap", Object.entries(OVERLAP), overlap)),
+      field("Start a missed run up to this many seconds late", late),
       field("Task as JSON", h("textarea.id", { name: "task", rows: 6, required: true, spellcheck: "false" }, task)),
     ],
     act: "Save",
@@ -102,8 +117,8 @@ async function save(schedule, { id, cron, timezone, every, overlap, late, task }
     cron: cron.trim() || undefined,
     every_ms: every ? Math.round(Number(every) * 1000) : undefined,
     timezone: timezone.trim(),
-    overlap,
-    catch_up_ms: Math.round(Number(late) * 1000),
+    overlap: overlap || undefined,
+    catch_up_ms: late ? Math.round(Number(late) * 1000) : undefined,
   });
   const [path, query] = [`/schedules/${enc(schedule?.id ?? id.trim())}`, { tenant: tenant() }];
   const headers = schedule ? { "If-Match": `"${schedule.revision}"` } : { "If-None-Match": "*" };
@@ -160,10 +175,11 @@ function drawList({ items, next_cursor: next }, cursor) {
     { name: "Task", from: "m", cell: ({ task }) => h("bdi.wrapped", null, task.task_type ?? task.template ?? "graph") },
     { name: "When", from: "s", cell: timing },
     { name: "Next run", cell: (schedule) => (schedule.paused ? state("paused") : ago(schedule.next_at)) },
-    { name: "Last due", from: "s", cell: (schedule) => since(schedule.last_at) },
+    { name: "Last run", from: "s", cell: (schedule) => since(schedule.last_at) },
+    { name: "Owed", num: true, from: "s", cell: ({ owed }) => (owed?.length ? number(owed.length) : NONE) },
     {
       name: "Last task",
-      cell: (schedule) => (schedule.last_error ? state("not submitted", "bad") : taskLink(schedule.last_task_id)),
+      cell: (schedule) => (schedule.last_error ? state("run missed", "bad") : taskLink(schedule.last_task_id)),
     },
   ];
   return [
@@ -196,6 +212,7 @@ function drawList({ items, next_cursor: next }, cursor) {
 
 /** @type {(schedule: Schedule, runs: Run[]) => unknown[]} */
 function drawOne(schedule, runs) {
+  const { overlap = "", catch_up_ms } = chosen(schedule);
   /** @type {import("../parts.js").Column<Run>[]} */
   const columns = [
     { name: "Task", cell: (run) => taskLink(run.id) },
@@ -223,14 +240,16 @@ function drawOne(schedule, runs) {
         button("Delete…", () => remove(schedule), { class: "danger" }),
       ),
     ),
-    schedule.last_error && h("p.bad", { key: "error" }, "The last run submitted no task: ", h("bdi", null, schedule.last_error)),
+    schedule.last_error && h("p.bad", { key: "error" }, "Not every due time got a run: ", h("bdi", null, schedule.last_error)),
     schedule.paused && h("p.muted", { key: "paused" }, "The schedule is paused."),
     facts([
       ["When", timing(schedule)],
       ["Next run", schedule.next_at ? [moment(schedule.next_at), h("br", null), ago(schedule.next_at)] : NONE],
-      ["Last due", moment(schedule.last_at)],
-      ["If runs overlap", OVERLAP[schedule.overlap]],
-      ["Missed runs start within", interval(schedule.catch_up_ms)],
+      ["Last run was due", moment(schedule.last_at)],
+      ["Owed runs", schedule.owed?.length ? schedule.owed.map((due) => h("div", { key: due }, moment(due))) : NONE],
+      ["Dropped runs", number(schedule.dropped ?? 0)],
+      ["If runs overlap", OVERLAP[overlap]],
+      ["Missed runs start", catch_up_ms === undefined ? "however late" : `within ${interval(catch_up_ms)}`],
     ]),
     part(
       "Latest runs",
