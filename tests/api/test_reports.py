@@ -7,8 +7,7 @@ import pytest
 from msgspec import Raw
 
 from taskquorum_server.features.documents.schema import Schedule
-from taskquorum_server.features.schedules.calendars import next_due_us
-from taskquorum_server.features.schedules.runs import due_times_until
+from taskquorum_server.features.schedules.calendars import due_times_until, next_due_us
 from taskquorum_server.features.usage.counts import Day, TypeCounts
 from taskquorum_server.features.usage.today import DAY_S, summarize
 

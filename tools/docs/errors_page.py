@@ -202,7 +202,7 @@ MEANINGS: Final = {
         "cluster confirm-restore`."
     ),
     "members_absent": "Access control can be turned off only while every node is running. Start or remove the named nodes.",
-    "cluster_id_required": "A client with several addresses must name its cluster. The SDKs do that by themselves.",
+    "cluster_id_required": "Send the request again with the response's `cluster_id` in `Taskquorum-Cluster`.",
     "other_cluster": "The node belongs to another cluster than the one that the client has used so far. Correct the addresses.",
     "restored_tokens": "The backup has tokens. Revoke them, or confirm the restore with `keep_tokens`.",
     "separate_clusters": (

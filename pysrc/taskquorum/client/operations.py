@@ -47,7 +47,8 @@ class OperatorCalls(ClientBase):
     ) -> Mapping[str, Any]:
         """Creates or replaces a configuration document, and returns it as it is now stored.
 
-        The write is applied at most once, even if it has to be retried.
+        The write is applied at most once, even if it has to be retried. The settings keep their retention and currency, unless
+        `body` names them.
 
         Args:
             kind: The kind of document, as for `document`.

@@ -579,7 +579,8 @@ class Client(SyncBase):
     def put_document(self, kind: str, name: str, body: Mapping[str, Any], *, if_match: int | None = None) -> Mapping[str, Any]:
         """Creates or replaces a configuration document, and returns it as it is now stored.
 
-        The write is applied at most once, even if it has to be retried.
+        The write is applied at most once, even if it has to be retried. The settings keep their retention and currency, unless
+        `body` names them.
 
         Args:
             kind: The kind of document, as for `document`.

@@ -93,6 +93,7 @@ def test_a_restored_cluster_has_the_state_of_the_backup(
             assert sorted(member["node_id"] for member in status["nodes"]) == sorted(names.split(","))
             assert_restored(node, tasks)
         node = new.leader()
+        done("cluster", "confirm-restore", "--yes", "--server", new.follower().url)
         # The agent of the old cluster must register again, and the result of its old attempt is rejected.
         assert node.call("POST", "/agents/worker/heartbeat", {"agent_epoch": 1}).status == 409
         stale = {"agent_id": "worker", "epoch": 1, "result": 7}

@@ -37,7 +37,7 @@ def backed_up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, 
 
 def test_the_first_backup_after_damage_names_the_missing_blob(backed_up) -> None:
     _, damaged, done = backed_up
-    assert done.returncode == 0 and "incomplete" in done.stderr and damaged.sha256 in done.stderr, done.stderr
+    assert done.returncode == 1 and "incomplete" in done.stderr and damaged.sha256 in done.stderr, done.stderr
 
 
 def test_a_backup_can_be_restored_into_a_mount_point(backed_up, tmp_path: Path) -> None:

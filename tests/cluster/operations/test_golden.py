@@ -147,7 +147,7 @@ def test_a_backup_of_an_earlier_release_becomes_a_cluster(release: Path) -> None
     subprocess.run(command, check=True, timeout=60)
     with cluster:
         node = cluster.nodes["node-1"]
-        assert node.call("PUT", "/settings", {"retention": {"tasks_ms": TEN_YEARS_MS, "keys_ms": TEN_YEARS_MS}}).status == 201
+        assert node.call("POST", "/cluster/confirm-restore", {"keep_tokens": True}).status == 200
         for task, was in expected["tasks"].items():
             now = node.call("GET", f"/tasks/distributed/{task}").body
             assert (now["task_data"], now["task_type"], now["name"]) == (was["task_data"], was["task_type"], was["name"])

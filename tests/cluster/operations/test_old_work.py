@@ -45,6 +45,7 @@ def test_waiting_tasks_with_steps_finish_without_paying_twice(archive, source):
     if source == "backup":
         restore(cluster.directory / "backup.tqb", cluster)
     with cluster, Client(cluster.servers) as client:
+        client.confirm_restore(nothing_ran=True)
         tasks = Tasks(cluster, client, cluster.directory / "bill")
         tasks.submitted = json.loads((cluster.directory / "submitted.json").read_text())
         with tasks.agent(CURRENT):

@@ -68,7 +68,8 @@ def test_a_survivor_is_rescued_without_the_blobs_that_it_lacks(tmp_path: Path, i
 
     restored = Cluster(1)
     assert run("restore", file, "--data-dir", restored.data["node-1"]).returncode == 0
-    with restored, Client(restored.servers) as client:
+    restored.nodes["node-1"].command += ["--admin-token-file", str(tmp_path / "token")]
+    with restored, Client(restored.servers, token=ADMIN) as client:
         assert client.get(task.id).status == "ready"
         assert client.read_blob(client.kv_get("files").value["sound"]) == contents["sound"]
         with pytest.raises(GoneError):

@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
 def test_a_survivor_is_rescued_and_restored_into_three_nodes(deployment: Deployment, workload: Workload) -> None:
     [rescue] = manual.commands("backup.md", "Rescue a surviving node")
     [restore] = manual.commands("backup.md", "Restore")
+    release, *_ = manual.commands("backup.md", "Release the cluster")
     survivor = deployment.nodes["node-3"]
     with workload.submitting():
         workload.check_service()
@@ -39,6 +40,7 @@ def test_a_survivor_is_rescued_and_restored_into_three_nodes(deployment: Deploym
         deployment.run(restore.replace("/data/node-1", f"/data/{name}").replace("--node-id node-1", f"--node-id {name}"))
     deployment.start_all()
     deployment.wait_settled()
+    deployment.run(f"{release} --yes --keep-tokens --nothing-ran")
 
     workload.start_agent()
     workload.start_agent("later")

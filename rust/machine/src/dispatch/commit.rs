@@ -251,7 +251,7 @@ impl Machine {
         self.update_drain_due();
     }
 
-    fn commit_counters(&mut self, counters: &Counters) {
+    pub(super) fn commit_counters(&mut self, counters: &Counters) {
         for (tenant, change) in &counters.key_bytes {
             let bytes = self.key_bytes.remove(tenant).unwrap_or_default() + change;
             self.key_bytes.extend((bytes != 0).then(|| (tenant.clone(), bytes)));

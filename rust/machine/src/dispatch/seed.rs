@@ -4,7 +4,6 @@
 //! for part of the new one: its members, proposers, registrations and attempts all end, and no revision, agent_epoch or attempt is
 //! reused.
 
-use codec::command::RaiseVersion;
 use codec::log::{Bootstrap, ConfState};
 use codec::row::{self, AgentStatus, Cf, Change, EventKind, MemberRow, StateRead, row_hash};
 
@@ -13,6 +12,7 @@ use crate::core::batch::Batch;
 use crate::core::effects::Effects;
 use crate::core::load_error::LoadError;
 use crate::core::machine::Machine;
+use crate::core::state_context::Counters;
 use crate::core::view::View;
 
 /// Raft index of a restored cluster's initial state. It is above 0, so a node that joins later must fetch a snapshot instead of
@@ -49,7 +49,13 @@ impl Machine {
         let mut machine = Self::load(rows)?;
         let mut batch = Batch::default();
         let backup_wall_us = machine.meta.wall_us;
-        machine.meta.revision = seed_revision(machine.meta.revision, bootstrap);
+        let first_revision = seed_revision(machine.meta.revision, bootstrap);
+        if starts_on_hold(bootstrap) {
+            // The version gets a revision of its own, because rows that changed at that revision count as older.
+            machine.meta.revision += 1;
+            machine.commit_counters(&Counters { machine_version: bootstrap.machine_version, ..Counters::default() });
+        }
+        machine.meta.revision = first_revision;
         machine.meta.restored_revision = machine.meta.revision;
         machine.meta.wall_us = machine.meta.wall_us.max(bootstrap.wall_us);
         let mut voters: Vec<u64> = bootstrap.members.iter().map(|m| m.raft_id).collect();
@@ -85,7 +91,6 @@ impl Machine {
 fn begin_anew(mut context: ApplyContext<'_>, bootstrap: &Bootstrap, voters: &[u64], backup_wall_us: u64) -> ApplyResult<Effects> {
     let machine = context.machine;
     if starts_on_hold(bootstrap) {
-        context.state.raise_version(&RaiseVersion { machine_version: bootstrap.machine_version })?;
         context.begin_hold(backup_wall_us)?;
     }
     context.state.restore_blobs(voters);
