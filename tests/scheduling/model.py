@@ -14,7 +14,7 @@ from taskquorum_server.scheduling import partitions
 from taskquorum_server.scheduling.columns import Times
 from taskquorum_server.scheduling.feed import ArrayBatch
 from taskquorum_server.scheduling.prediction import Predictor, Runs
-from taskquorum_server.scheduling.reliability import ALL_TENANTS, Reliability, Standing
+from taskquorum_server.scheduling.reliability import Reliability
 
 undivided = mock.patch.object(partitions, "FORMS_MAX", 0)
 """Keeps the policy from dividing the cluster, so that it can be compared with the model."""
@@ -160,7 +160,6 @@ class Model:
         self.tasks: dict[int, dict] = {}
         self.load: dict[int, list[int]] = {}
         self.reliability = Reliability()
-        self.standings: list[Standing] = []
         self.records: dict[tuple[int, int], tuple[int, int]] = {}
         """The success rate of a (task type, agent) pair, and whether the agent is paused."""
         self.tenants, self.lanes = Account(), Account()
@@ -210,27 +209,12 @@ class Model:
             self.predictor.learn(self.kind, self.times, Runs(one[0], one[1], np.array([size]), *one[2:]))
         if has_known_run:
             self._predict(now)
-        if (standings := self.reliability.standings(now)) is not None:
-            self.standings = standings
-        self._update_records()
+        if (table := self.reliability.table(now)) is not None:
+            self.records = {(kind, agent): (rate, paused) for kind, agent, rate, paused in table.tolist()}
         for hexed, agent_ids in batch.told_excluded:
             for number, task in self.tasks.items():
                 if task_id(number).hex() == hexed:
                     task["excluded"] = set(agent_ids) & {agent["agent_id"] for agent in self.agents.values()}
-
-    def _update_records(self) -> None:
-        self.records = {(one.task_type, one.agent): (one.success_bp, self._is_paused(one)) for one in self.standings}
-
-    def _is_paused(self, standing: Standing) -> bool:
-        if not standing.paused_for or ALL_TENANTS in standing.paused_for:
-            return bool(standing.paused_for)
-        return not any(
-            self.kind[task["klass"]] == standing.task_type
-            and task.get("tenant", 0) not in standing.paused_for
-            and self.match(self.classes[task["klass"]], self.agents[standing.agent]) >= 0
-            for task in self.tasks.values()
-            if task["state"] == "queued"
-        )
 
     def _predict(self, now: int) -> None:
         self.predictor.settle(self.kind, len(self.classes), self.median, self.late, self.times, now)
@@ -261,9 +245,14 @@ class Model:
                     self._observe(known["klass"], row)
                     success = np.array([row.get("success", 0)], np.uint8)
                     self.reliability.observe(
-                        np.array([row["task"]]), self.kind[[known["klass"]]], np.array([known.get("tenant", 0)]),
-                        np.array([row["agent"]]), success, [0], now,
-                    )  # fmt: skip
+                        np.array([row["task"]]),
+                        self.kind[[known["klass"]]],
+                        np.array([1]),
+                        np.array([row["agent"]]),
+                        success,
+                        [0],
+                        now,
+                    )
                     held = known["state"] in ("held", "pending")
                     expected, bound = (max(1, known["ends"] - known["since"]), known["bound"]) if held else (0, 0)
                     if row.get("success"):
@@ -515,7 +504,6 @@ class Model:
         decided: list[tuple[int, int, list[int]]] = []
         closed: set[tuple] = set()
         self.barred = {}
-        self._update_records()
         if not self._waiting():
             self.reservations = []
         if not any(agent["placeable"] and self.leased(n, "slots") < dict(agent["resources"]).get("slots", 0)

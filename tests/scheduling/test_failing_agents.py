@@ -11,8 +11,8 @@ from taskquorum_server.scheduling.policy import Policy
 from taskquorum_server.scheduling.reliability import PAUSE_FIRST_US, STREAK_MIN
 
 ABLE, WEAK = 0, 1
-ACME, GLOBEX = 1, 2
-ONLY_ON_WEAK = 2
+ACME, GLOBEX, INITECH = 2, 3, 4
+"""The classes of the type `a` for three tenants."""
 
 
 class TwoAgents:
@@ -21,18 +21,17 @@ class TwoAgents:
     def __init__(self):
         levels = enumerate((10_000, 100))
         agents = [agent_told(n, resources=[["slots", 1]], capabilities=[["ocr", level]]) for n, level in levels]
-        agents[WEAK]["labels"] = [["zone", "b"]]
         classes = [class_told(n, task_type=name, capabilities=[["ocr", 0, 1000]]) for n, name in enumerate("ab")]
-        classes.append(class_told(ONLY_ON_WEAK, task_type="a", labels=[["zone", "b"]]))
+        classes += [classes[0] | {"klass": n, "owner": f"tenant-{n}"} for n in (ACME, GLOBEX, INITECH)]
         self.policy, self.now_us, self.tasks = Policy(), 0, 0
         self.policy.apply(FakeBatch(reset=True, told_classes=classes, told_agents=agents), 0)
 
     def tell(self, op, **row):
         self.policy.apply(FakeBatch(rows=[{"op": op, "task": self.tasks, **row}]), self.now_us)
 
-    def start(self, klass=0, is_retry=False, tenant=0):
+    def start(self, klass=0, is_retry=False):
         self.tasks += not is_retry
-        self.tell("ready", klass=klass, epoch=int(is_retry), tenant=tenant)
+        self.tell("ready", klass=klass, epoch=int(is_retry))
         decisions = self.policy.decide(self.now_us)
         return decisions and int.from_bytes(decisions.agents, "little")
 
@@ -83,41 +82,30 @@ def test_the_attempts_of_one_bad_task_pause_no_agent():
 
 def test_one_tenants_failures_pause_the_agent_only_for_that_tenant():
     fleet = TwoAgents()
-    assert fleet.fail_repeatedly(tenant=ACME) == {ABLE}
-    assert [fleet.run(True, tenant=tenant) for tenant in (ACME, GLOBEX, ACME)] == [WEAK, ABLE, WEAK]
+    assert fleet.fail_repeatedly(klass=ACME) == {ABLE}
+    assert [fleet.run(True, klass=tenant) for tenant in (ACME, GLOBEX, ACME)] == [WEAK, ABLE, WEAK]
 
 
-def test_another_tenants_failures_do_not_count_towards_a_pause():
+def test_an_agent_that_fails_other_tenants_too_is_paused_after_two_failures():
     fleet = TwoAgents()
-    fleet.fail_repeatedly(tenant=ACME)
-    assert [fleet.run(False, tenant=GLOBEX) for _ in range(STREAK_MIN + 1)] == [ABLE] * STREAK_MIN + [WEAK]
+    fleet.fail_repeatedly(klass=ACME)
+    assert [fleet.run(False, klass=GLOBEX) for _ in range(3)] == [ABLE, ABLE, WEAK]
 
 
-def test_failures_of_tasks_that_started_in_the_same_batch_count_for_their_tenant():
+def test_a_pause_holds_while_another_tenant_waits():
     fleet = TwoAgents()
-    rows = []
-    for task in range(100, 100 + STREAK_MIN):
-        rows.append({"op": "taken", "task": task, "klass": 0, "agent": ABLE, "tenant": ACME})
-        rows.append({"op": "freed", "task": task, "agent": ABLE, "run_us": 1000, "success": False})
-    fleet.policy.apply(FakeBatch(rows=rows), 0)
-    assert [fleet.run(True, tenant=tenant) for tenant in (ACME, 0)] == [WEAK, ABLE]
-
-
-def test_a_pause_holds_while_another_tenant_waits_for_a_different_agent():
-    fleet = TwoAgents()
-    fleet.fail_repeatedly(tenant=ACME)
-    assert [fleet.start(klass=ONLY_ON_WEAK, tenant=GLOBEX) for _ in range(2)] == [WEAK, None]
-    assert fleet.start(tenant=ACME) is None
+    fleet.fail_repeatedly(klass=ACME)
+    assert [fleet.start(klass=ACME), fleet.start(klass=ACME), fleet.start(klass=GLOBEX)] == [WEAK, None, ABLE]
 
 
 def test_an_agent_that_fails_the_tasks_of_several_tenants_is_paused_for_all():
     fleet = TwoAgents()
-    assert [fleet.run(False, tenant=tenant) for tenant in range(STREAK_MIN + 1)] == [ABLE] * STREAK_MIN + [WEAK]
+    assert [fleet.run(False, klass=tenant) for tenant in (ACME, GLOBEX, INITECH, 0)] == [ABLE] * STREAK_MIN + [WEAK]
 
 
 def test_one_tenants_failures_do_not_renew_a_pause_for_all():
     fleet = TwoAgents()
-    for tenant in range(STREAK_MIN):
-        fleet.run(False, tenant=tenant)
+    for tenant in (ACME, GLOBEX, INITECH):
+        fleet.run(False, klass=tenant)
     fleet.now_us += PAUSE_FIRST_US
-    assert [fleet.run(False, tenant=ACME), fleet.run(True, tenant=GLOBEX)] == [ABLE, ABLE]
+    assert [fleet.run(False, klass=ACME), fleet.run(True, klass=GLOBEX)] == [ABLE, ABLE]

@@ -124,10 +124,6 @@ def check_attempts(cluster, workers, had_new_leader, excluded):
             last = work.attempts[-1]
             untried = [worker for worker in workers if worker.places(work) and worker not in failed_on and not worker.is_broken]
             wasted = last.worker in {attempt.worker for attempt in work.attempts[:-1]} and work.deadline_s is None
-            if work.key or work.gang:
-                # Such a task may not wait for an untried agent. Only a pause protects it, and another tenant can lift that.
-                tenants = {one.tenant for one in cluster.works.values() if one.task_type == work.task_type}
-                wasted = wasted and len(tenants) == 1
             assert not (wasted and untried) or last.start > work.attempts[-2].end + 29, f"{work} never tried {untried}"
 
 

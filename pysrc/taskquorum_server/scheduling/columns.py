@@ -424,6 +424,8 @@ class Classes(NamedTuple):
     """The task type's bit in `Agents.kinds`."""
     task_type: I64
     """Index of the task type in `Fleet.kind_names`."""
+    tenant: I64
+    """A number for the class's tenant, counted from 1."""
     form: I64
     """Index of the class's "form", which is shared by all classes that differ only in their preferences and can therefore run on
     the same agents. It is 0 if the scheduler has not received the class's description yet.
@@ -530,7 +532,8 @@ class Match(NamedTuple):
     """The `success` score term, by row and agent."""
     records: I64
     """The recent failures of agents, sorted by task type. The columns are the task type, the agent, its success rate in basis
-    points, and 1 if the agent is paused for that type (see reliability.py).
+    points, and the `Classes.tenant` for which the agent is paused. That is 0 for none and −1 for all (see reliability.py).
+    An agent has one row for each such tenant.
     """
     at: I64
     """Value of `Agents.version` when the row was computed."""

@@ -24,6 +24,7 @@ from taskquorum_server.scheduling.kernels import (
 )
 from taskquorum_server.scheduling.name_columns import NOBODY, SHARED, TENANT
 from taskquorum_server.scheduling.policy import Policy
+from taskquorum_server.scheduling.reliability import ALL_TENANTS
 from taskquorum_server.scheduling.view import View
 
 LANES: Final = ("critical", "interactive", "batch", "best-effort")
@@ -272,7 +273,8 @@ def _temporary_tests(view: View, klass: int, row: int, is_matched: NDArray[np.bo
     records = fleet.match.records
     holders = fleet.agents.reserved_for[: fleet.agent_count]
     is_paused = np.zeros(fleet.agent_count, np.bool_)
-    is_paused[records[(records[:, 0] == fleet.class_kind[klass]) & (records[:, 3] != 0), 1]] = True
+    applies = (records[:, 0] == fleet.class_kind[klass]) & np.isin(records[:, 3], (ALL_TENANTS, fleet.classes.tenant[klass]))
+    is_paused[records[applies, 1]] = True
     is_reserved = (row >= 0) & (holders >= 0) & (holders != row) & np.isin(t.state[holders], (col.QUEUED, col.STALLED))
     if t.gang[row]:
         is_reserved &= t.gang[holders] != t.gang[row]

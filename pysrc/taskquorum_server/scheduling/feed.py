@@ -28,7 +28,7 @@ class ClassSpec(msgspec.Struct, frozen=True):
     dedicated to a tenant.
     """
     owner: str = ""
-    """Tenant that submitted the first task with these requirements. The scheduler can track only a limited number of distinct
+    """Tenant that has submitted the tasks of this class. The scheduler can track only a limited number of distinct
     resource, capability, label and task type names, and new names in these requirements count toward this tenant's limit.
     """
     seen: int = 0

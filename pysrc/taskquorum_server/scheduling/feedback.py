@@ -7,8 +7,7 @@ from typing import Final
 import numpy as np
 
 from taskquorum_server.scheduling import constants as k
-from taskquorum_server.scheduling.agent_pauses import AgentPauses
-from taskquorum_server.scheduling.columns import F64, I8, I16, I64, U16, U64, Groups, Queue, Tasks
+from taskquorum_server.scheduling.columns import F64, I8, I16, I64, U16, U64
 from taskquorum_server.scheduling.fleet import Fleet
 from taskquorum_server.scheduling.kernels import feedback_kernels as kernels
 from taskquorum_server.scheduling.reliability import Reliability
@@ -25,18 +24,15 @@ class Feedback:
         self.pairs: F64 = np.zeros((k.PAIRS, kernels.PAIR_CELLS))
         self.keys: I64 = np.full(k.PAIRS, -1, np.int64)
         self._room: I64 = np.array([k.PAIRS * 3 // 4], np.int64)
-        self.reliability = Reliability()
-        self._pauses = AgentPauses()
+        self._reliability = Reliability()
         self._folded_us = 0
         self._has_news = False
         self._resets: dict[int, int] = {}
 
-    def observe(
-        self, fleet: Fleet, klass: I64, tenant: I64, agent: I64, success: I8, quality: I16, flags: U16, ids: U64, now_us: int
-    ) -> None:
+    def observe(self, fleet: Fleet, klass: I64, agent: I64, success: I8, quality: I16, flags: U16, ids: U64, now_us: int) -> None:
         """Adds attempts that succeeded or failed, one per array element. Scores are updated at most once per LEARNED_EVERY_US."""
         kernels.observe(fleet.classes, fleet.agents, self.pairs, self.keys, self._room, klass, agent, success, quality)
-        self.reliability.observe(ids, fleet.class_kind[klass], tenant, agent, success, flags, now_us)
+        self._reliability.observe(ids, fleet.class_kind[klass], fleet.classes.tenant[klass], agent, success, flags, now_us)
         self._has_news = True
         self.fold_if_due(fleet, now_us)
 
@@ -46,14 +42,10 @@ class Feedback:
             self._folded_us = now_us
             self.fold(fleet)
 
-    def apply_failures(self, fleet: Fleet, tasks: Tasks, queue: Queue, groups: Groups, now_us: int) -> bool:
+    def apply_failures(self, fleet: Fleet, now_us: int) -> bool:
         """Brings the success rates and pauses that the kernels use up to date. Returns whether they have changed."""
-        if (standings := self.reliability.standings(now_us)) is not None:
-            self._pauses.update(standings)
-        elif not self._pauses.depend_on_queue:
-            return False
-        records = self._pauses.records(fleet, tasks, queue, groups)
-        if np.array_equal(records, fleet.match.records):
+        records = self._reliability.table(now_us)
+        if records is None or np.array_equal(records, fleet.match.records):
             return False
         fleet.match = fleet.match._replace(records=records)
         fleet.agents.version[0] += 1
@@ -73,7 +65,7 @@ class Feedback:
             agent = fleet.agent_spec(row)
             if agent is not None and agent.reset != self._resets.get(row, agent.reset):
                 kernels.forget(fleet.agents, self.pairs, self.keys, row)
-                self.reliability.forget(row)
+                self._reliability.forget(row)
                 speeds.forget(row)
             if agent is not None:
                 self._resets[row] = agent.reset

@@ -89,6 +89,7 @@ class Fleet:
         column) pairs. `View._lease_added_demands` processes and clears this list.
         """
         self._kinds: dict[str, int] = {}
+        self._tenants: dict[str, int] = {}
         self.kind_names: list[str] = []
         """Name of each task type, by index."""
         self._nodes: dict[str, int] = {}
@@ -211,6 +212,7 @@ class Fleet:
             self._kinds[spec.task_type] = len(self.kind_names)
             self.kind_names.append(spec.task_type)
         self.class_kind[klass] = self._kinds[spec.task_type]
+        c.tenant[klass] = self._tenants.setdefault(spec.owner, len(self._tenants) + 1)
         c.need_from[klass] = self._needs
         c.need_count[klass] = len(spec.capabilities)
         self._needs += len(spec.capabilities)
@@ -220,7 +222,7 @@ class Fleet:
         labels = _sorted(spec.labels)
         self._class_of[spec.task_type, spec.tenant, _sorted(spec.capabilities), resources, labels] = klass
         hard = _sorted((name, least, 0) for name, least, _ in spec.capabilities if least > 0)
-        c.form[klass] = self._forms.setdefault((spec.task_type, spec.tenant, hard, resources, labels), len(self._forms) + 1)
+        c.form[klass] = self._forms.setdefault((spec.task_type, spec.owner, hard, resources, labels), len(self._forms) + 1)
         self._class_specs[klass] = spec
         self.names.require(spec)
 
@@ -257,7 +259,7 @@ class Fleet:
                 need_from=grown(c.need_from, (count,), 0), need_count=grown(c.need_count, (count,), 0),
                 demand=grown(c.demand, (count, 0), 0), labels=grown(c.labels, (count, 0), 0), kind=grown(c.kind, (count,), 0),
                 form=grown(c.form, (count,), 0), match_row=grown(c.match_row, (count,), -1), seen=grown(c.seen, (count,), 0),
-                task_type=grown(c.task_type, (count,), 0),
+                task_type=grown(c.task_type, (count,), 0), tenant=grown(c.tenant, (count,), 0),
             )  # fmt: skip
             # `peer` has one entry per form (a set of classes with the same mandatory requirements). Each class adds at most one
             # form, and entry 0 is for classes whose requirements are not known yet.

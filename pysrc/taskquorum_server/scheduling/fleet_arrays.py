@@ -26,7 +26,7 @@ def no_classes(classes: int) -> Classes:
         need_from=zeros(i64, classes), need_count=zeros(i64, classes), need_dimension=zeros(i64, 64),
         need_min=zeros(i64, 64), need_weight=zeros(i64, 64), demand=zeros(i64, classes, 4),
         labels=zeros(u64, classes, 4), kind=zeros(i64, classes), form=zeros(i64, classes),
-        match_row=filled(i64, -1, classes), seen=zeros(i64, classes), task_type=zeros(i64, classes),
+        match_row=filled(i64, -1, classes), seen=zeros(i64, classes), task_type=zeros(i64, classes), tenant=zeros(i64, classes),
     )  # fmt: skip
 
 

@@ -27,6 +27,8 @@ A failure that rules out a retry usually means bad input. Before STREAK_MAX, it 
 the streak began, or is getting further with such a task.
 """
 PAUSE_FIRST_US: Final = 5_000_000
+PAUSE_FAILING_OTHERS_US: Final = 30_000_000
+"""The first pause is longer if other tenants' tasks fail too, because the agent is then the likely cause."""
 PAUSE_MAX_US: Final = 60_000_000
 OUTCOME_WEIGHT: Final = 1 / 8
 """Weight of the newest outcome in an agent's success rate."""
@@ -38,17 +40,6 @@ FURTHER_US: Final = 50_000
 """An attempt has got further than a failed one if it has run twice as long, plus this time."""
 ALL_TENANTS: Final = -1
 """Replaces the tenant's index in the record that covers all tenants. That record's streak counts tenants instead of tasks."""
-
-
-class Standing(NamedTuple):
-    """An agent's recent results with one task type."""
-
-    task_type: int
-    agent: int
-    success_bp: int
-    """The success rate over all tenants. It only ranks the agents that have room, so it makes no task wait."""
-    paused_for: frozenset[int]
-    """The indexes of the tenants for which the agent is paused, which can include ALL_TENANTS."""
 
 
 def are_alone_in_failing(t: Tasks, failed: Runs, agents: I64, now_us: int) -> NDArray[np.bool_]:
@@ -76,6 +67,10 @@ class _Record:
     """The tasks (or tenants) that have failed since the last success. The attempts of one bad task count once."""
     suspicious: set[bytes | int] = field(default_factory=set)
     """The members of `streak` whose failure counts towards a pause."""
+    attempts: int = 0
+    """The number of retryable failures since the last success."""
+    tasks: set[bytes] = field(default_factory=set)
+    """Up to STREAK_MAX of the tasks with those failures."""
     successes_before: int = 0
     """The number of the work's successes when the streak began."""
     failed_at_us: int = 0
@@ -92,13 +87,9 @@ class Reliability:
         self._successes: Counter[_Work] = Counter()
         self._due_us: int | None = None
 
-    def is_affected_by(self, successes: I8) -> bool:
-        """Returns whether attempts with these outcomes can change a record."""
-        return bool(self._records) or 0 in successes.tobytes()
-
     def observe(self, ids: U64, task_types: I64, tenants: I64, agents: I64, successes: I8, flags: U16, now_us: int) -> None:
         """Adds finished attempts, one per array element."""
-        if not self.is_affected_by(successes):
+        if not self._records and 0 not in successes.tobytes():
             return
         attempts = zip(task_types.tolist(), tenants.tolist(), agents.tolist(), successes.tolist(), strict=True)
         for at, (task_type, tenant, agent, success) in enumerate(attempts):
@@ -109,10 +100,11 @@ class Reliability:
                 self._add_success(shared, agent)
             else:
                 is_retryable = not flags[at] & NOT_RETRYABLE
-                self._add_failure(own, agent, ids[at].tobytes(), is_retryable, now_us)
-                self._add_failure(shared, agent, tenant, is_retryable, now_us)
+                self._add_failure(shared, agent, ids[at].tobytes(), tenant, is_retryable, now_us)
+                self._add_failure(own, agent, ids[at].tobytes(), tenant, is_retryable, now_us)
 
-    def _add_failure(self, work: _Work, agent: int, failed: bytes | int, is_retryable: bool, now_us: int) -> None:
+    def _add_failure(self, work: _Work, agent: int, task_id: bytes, tenant: int, is_retryable: bool, now_us: int) -> None:
+        failed = tenant if work.tenant == ALL_TENANTS else task_id
         # Inserting the record again keeps the records in the order of their latest failures.
         record = self._records[work, agent] = self._records.pop((work, agent), _Record())
         if len(self._records) > RECORDS_MAX:
@@ -125,16 +117,27 @@ class Reliability:
             record.streak.add(failed)
             if is_retryable or self._successes[work] > record.successes_before:
                 record.suspicious.add(failed)
+        record.attempts += is_retryable
+        if is_retryable and len(record.tasks) < STREAK_MAX:
+            record.tasks.add(task_id)
         self._due_us = self._due_us or 0
         is_failing = len(record.suspicious) >= self._streak_limits.get(work, STREAK_MIN) or len(record.streak) == STREAK_MAX
-        if is_failing and now_us >= record.paused_until_us:
-            record.pause_us = min(max(PAUSE_FIRST_US, 2 * record.pause_us), PAUSE_MAX_US)
+        fails_others_too = self._fails_others_too(work, agent)
+        if (is_failing or fails_others_too) and now_us >= record.paused_until_us:
+            least_us = PAUSE_FAILING_OTHERS_US if fails_others_too else PAUSE_FIRST_US
+            record.pause_us = min(max(least_us, 2 * record.pause_us), PAUSE_MAX_US)
             record.paused_until_us = now_us + record.pause_us
             self._due_us = 0
             if work.tenant == ALL_TENANTS:
                 # Otherwise the failures of a single tenant would renew this pause.
                 record.streak.clear()
                 record.suspicious.clear()
+
+    def _fails_others_too(self, work: _Work, agent: int) -> bool:
+        """Returns whether the agent has failed this tenant twice, and enough tasks for a pause if other tenants' count too."""
+        own = self._records[work, agent]
+        shared = self._records.get((_Work(work.task_type, ALL_TENANTS), agent), own)
+        return own.attempts >= 2 and len(shared.tasks) > len(own.tasks) and len(shared.tasks) >= STREAK_MIN
 
     def _add_success(self, work: _Work, agent: int) -> None:
         self._successes[work] += 1
@@ -150,14 +153,16 @@ class Reliability:
             self._due_us = 0
         record.streak.clear()
         record.suspicious.clear()
+        record.tasks.clear()
+        record.attempts = 0
         record.pause_us = record.paused_until_us = 0
 
     def forget(self, agent: int) -> None:
         self._records = {key: record for key, record in self._records.items() if key[1] != agent}
         self._due_us = 0
 
-    def standings(self, now_us: int) -> list[Standing] | None:
-        """Returns the standings, sorted by task type, or None if no update is due. Only a change of a pause is due at once."""
+    def table(self, now_us: int) -> I64 | None:
+        """Returns new content for `Match.records`, or None if none is due. Only a change of a pause is due immediately."""
         if self._due_us is None or now_us < self._due_us:
             return None
         self._records = {key: record for key, record in self._records.items() if now_us < record.failed_at_us + REMEMBERED_US}
@@ -170,4 +175,8 @@ class Reliability:
                 rates[work.task_type, agent] = round(record.success_rate * k.SCALE / k.QUANTUM) * k.QUANTUM
             if now_us < record.paused_until_us:
                 paused_for[work.task_type, agent].add(work.tenant)
-        return [Standing(*pair, rate, frozenset(paused_for[pair])) for pair, rate in sorted(rates.items())]
+        rows = []
+        for pair, rate in rates.items():
+            tenants = {ALL_TENANTS} if ALL_TENANTS in paused_for[pair] else paused_for[pair]
+            rows += [(*pair, rate, tenant) for tenant in tenants or {0}]
+        return np.array(sorted(rows), np.int64).reshape(-1, 4)

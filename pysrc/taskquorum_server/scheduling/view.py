@@ -211,39 +211,16 @@ class View:
             since=np.full(op.size, now_us),
         )  # fmt: skip
         self.fleet.record_class_mix(op, klass)
-        tenant_of = self._tenants_of_attempts(deltas)
         queue_kernels.apply_deltas(
             self.tasks, self.queue, self.groups, self.fleet.classes, self.fleet.agents, self.shares, self.units, deltas, now_us
         )
         ended = ((run_us > 0) & (klass >= 0)).nonzero()[0]
         if ended.size:
-            self._learn(deltas, ended, tenant_of[ended], column(batch, "quality_bp")[ended], now_us)
+            self._learn(deltas, ended, column(batch, "quality_bp")[ended], now_us)
         if self.graphs:
             self._update_graphs(deltas)
         self._apply_excluded(batch.objects("excluded"))
         self._apply_steps(batch)
-
-    def _tenants_of_attempts(self, deltas: Deltas) -> col.I64:
-        """Returns the tenant at each position of a finished attempt, if the agents' statistics need it.
-
-        The feed names a task's tenant only when it adds the task, so call this before `apply_deltas` frees the tasks' rows.
-        """
-        tenants = np.zeros(deltas.op.size, np.int64)
-        ended = deltas.run_us.nonzero()[0]
-        if ended.size == 0 or not self.feedback.reliability.is_affected_by(deltas.success[ended]):
-            return tenants
-        added: dict[bytes, int] = {}
-        for at, (op, tenant, run_us) in enumerate(
-            zip(deltas.op.tolist(), deltas.tenant.tolist(), deltas.run_us.tolist(), strict=True)
-        ):
-            task_id = deltas.ids[at].tobytes()
-            if op in (col.OP_READY, col.OP_TAKEN):
-                added[task_id] = tenant
-            elif run_us and task_id in added:
-                tenants[at] = added[task_id]
-            elif run_us and (row := self.row_of(task_id)) >= 0:
-                tenants[at] = self.tasks.tenant[row]
-        return tenants
 
     def _apply_steps(self, batch: Batch) -> None:
         if has_rows(batch, "stepped_flags"):
@@ -266,8 +243,7 @@ class View:
         """Applies the changes that come with time: late heartbeats, cordons, the pauses of failing agents, and speeds."""
         self.speeds.review(self.fleet, now_us)
         self.feedback.fold_if_due(self.fleet, now_us)
-        has_opened = self.fleet.refresh_placeable(now_us)
-        if self.feedback.apply_failures(self.fleet, self.tasks, self.queue, self.groups, now_us) or has_opened:
+        if self.fleet.refresh_placeable(now_us) | self.feedback.apply_failures(self.fleet, now_us):
             self.queue.cell[col.CAPACITY] += 1
 
     def end_reservations(self) -> None:
@@ -295,7 +271,7 @@ class View:
             fleet.agent_count, must_suit,
         )  # fmt: skip
 
-    def _learn(self, deltas: Deltas, ended: col.I64, tenant: col.I64, quality_bp: col.I16, now_us: int) -> None:
+    def _learn(self, deltas: Deltas, ended: col.I64, quality_bp: col.I16, now_us: int) -> None:
         """Updates the predictions and the agents' statistics with the finished attempts at the positions `ended`.
 
         Durations are learned only from successful work. A task's attempts before and after its waits count as one.
@@ -312,7 +288,7 @@ class View:
         self.ended.append(attempts)
         are_plain_successes = 0 not in success.tobytes() and not np.count_nonzero(flags & (col.RESUMES | col.HAS_STEPS))
         if are_plain_successes:
-            self.feedback.observe(fleet, attempts.klass, tenant, agent, success, quality_bp, flags, ids, now_us)
+            self.feedback.observe(fleet, attempts.klass, agent, success, quality_bp, flags, ids, now_us)
             self._learn_durations(attempts, agent, now_us)
             return
         tasks, main_agent, continued = self._earlier_work.combine(attempts, agent, ids, flags, success)
@@ -324,9 +300,8 @@ class View:
             )
         self.failures += [(ids[at].tobytes(), int(agent[at])) for at in np.flatnonzero(judged & (success == 0))]
         self.feedback.observe(
-            fleet, tasks.klass[judged], tenant[judged], agent[judged], success[judged], quality_bp[judged], flags[judged],
-            ids[judged], now_us,
-        )  # fmt: skip
+            fleet, tasks.klass[judged], agent[judged], success[judged], quality_bp[judged], flags[judged], ids[judged], now_us
+        )
         self._learn_durations(tasks.select(success != 0), main_agent[success != 0], now_us)
 
     def _learn_durations(self, tasks: Runs, agent: col.I64, now_us: int) -> None:

@@ -81,7 +81,7 @@ class PeerAccess:
         demands = self._demands or Demands()
         if demands.access_control and not self._has_access_control:
             self._stop(NO_ACCESS_CONTROL)
-        elif demands.is_turned_off and not self._has_access_control:
+        elif demands.is_turned_off and not self._has_access_control and self._config.role != "observer":
             self._propose(Demands())
         elif self._retired or (self._has_access_control and not demands.proof):
             self._check_members(demands)

@@ -159,14 +159,14 @@ def _make_row(c: Classes, a: Agents, m: Match, cell: I64, agents: int, klass: in
         c.match_row[klass] = row
     if not known or not _match_as(c, a, m, klass, agents, m.value[peer], m.value[row]):
         match(c, a, klass, agents, m.value[row])
-    _apply_records(m.records, c.task_type[klass], a.placeable, agents, m.value[row], m.success[row])
+    _apply_records(m.records, c.task_type[klass], c.tenant[klass], a.placeable, agents, m.value[row], m.success[row])
     m.at[row] = a.version[0]
     m.peer[form] = row
     return row
 
 
 @kernel
-def _apply_records(records: I64, task_type: int, placeable: I8, agents: int, matches: I16, success: I16) -> None:
+def _apply_records(records: I64, task_type: int, tenant: int, placeable: I8, agents: int, matches: I16, success: I16) -> None:
     """Writes the agents' success rates for a task type. Paused agents become ineligible, unless no other agent is eligible."""
     for agent in range(agents):
         success[agent] = _SCALE
@@ -176,7 +176,7 @@ def _apply_records(records: I64, task_type: int, placeable: I8, agents: int, mat
     for at in range(first, end):
         agent = records[at, 1]
         success[agent] = records[at, 2]
-        if records[at, 3] and matches[agent] >= 0 and placeable[agent]:
+        if _is_paused(records[at, 3], tenant) and matches[agent] >= 0 and placeable[agent]:
             paused += 1
     if paused == 0:
         return
@@ -184,8 +184,13 @@ def _apply_records(records: I64, task_type: int, placeable: I8, agents: int, mat
         if matches[agent] >= 0 and placeable[agent]:
             eligible += 1
     for at in range(first, end):
-        if records[at, 3] and eligible > paused:
+        if _is_paused(records[at, 3], tenant) and eligible > paused:
             matches[records[at, 1]] = -1
+
+
+@inlined
+def _is_paused(paused_for: int, tenant: int) -> bool:
+    return paused_for < 0 or paused_for == tenant
 
 
 @inlined

@@ -240,15 +240,15 @@ pub fn json(value: &impl Serialize) -> Option<String> {
     serde_json::to_string(value).ok()
 }
 
-/// Numbers the requirement classes. Tasks with the same type and requirements share a class number.
+/// Numbers the requirement classes. Tasks with the same type, tenant and requirements share a class number. The tenant counts
+/// because an agent can be paused for one tenant.
 #[derive(Default)]
 pub struct Classes {
     /// Keyed by the task type and the tenant, each after its length, followed by the encoded requirements.
     numbers: HashMap<Vec<u8>, u32>,
     /// A buffer for the key, so that finding a known class allocates nothing.
     key: Vec<u8>,
-    /// True if some agent is dedicated to one tenant. Equal tasks of different tenants then get different class numbers.
-    /// Otherwise they share a class, so that there are fewer classes.
+    /// True if some agent is dedicated to one tenant. Each class then requires an agent that is shared or belongs to its tenant.
     pub by_tenant: bool,
     /// Estimated memory that the policy needs for all classes it has received.
     pub policy_bytes: usize,
@@ -270,8 +270,7 @@ struct ClassJson<'a> {
     /// The tenant whose dedicated agents may run this class, in addition to the shared agents. Empty if all agents are shared.
     #[serde(skip_serializing_if = "str::is_empty")]
     tenant: &'a str,
-    /// The tenant of the first task in this class. The scheduling policy limits how much of its tables each tenant may use, and
-    /// charges the class to this tenant.
+    /// The tenant of the class's tasks. The scheduling policy limits how much of its tables each tenant may use.
     owner: &'a str,
 }
 
@@ -284,7 +283,7 @@ impl Classes {
     pub fn of(&mut self, task: &TaskRow, columns: &mut Columns) -> u32 {
         let tenant = if self.by_tenant { &*task.tenant } else { "" };
         self.key.clear();
-        for name in [&*task.task_type, tenant] {
+        for name in [&task.task_type, &task.tenant] {
             self.key.extend_from_slice(&name.len().to_le_bytes());
             self.key.extend_from_slice(name.as_bytes());
         }

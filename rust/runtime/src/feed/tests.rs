@@ -339,16 +339,16 @@ fn limits_and_gangs_are_sent_with_their_first_task() {
     assert_eq!(objects(&columns.gangs), [json!({"gang": 1, "size": 3})]);
 }
 
-/// Equal tasks of two tenants share a class number until an agent registers that is dedicated to one of the tenants.
+/// The classes of two tenants can run on any agent until one registers that is dedicated to a tenant.
 #[test]
-fn classes_are_split_by_tenant_once_an_agent_is_dedicated() {
+fn classes_require_their_tenant_once_an_agent_is_dedicated() {
     let (feed, mut state) = (Feed::default(), state());
     for (number, tenant) in [(1, "red"), (2, "blue")] {
         state.tasks.insert(id(number), TaskRow { tenant: tenant.into(), ..task(Status::Ready, "") });
     }
     feed.role(true, 5, &state);
     let shared = objects(&now(&feed).expect("a batch").columns.classes);
-    assert_eq!((shared.len(), shared[0].get("tenant")), (1, None));
+    assert_eq!((shared.len(), shared[0].get("tenant")), (2, None));
     let label = Label { key: TENANT_LABEL.into(), value: "red".into() };
     state.agents.insert("b".into(), AgentRow { labels: vec![label], ..AgentRow::default() });
     feed.applied(&[Signal::AgentChanged { agent: "b".into() }], &state);
