@@ -47,15 +47,16 @@ def confirm_restore(
 
 def _describe(shown: responses.RestoreShown, nothing_ran: bool) -> None:
     print_line(f"The backup has the state of {shown['backup_at']}. Later work is not in it.")
+    print_line("Before you submit such work again, check what the earlier cluster has done, because no record shows that.")
     print_line(f"Unfinished tasks that will continue: {shown['unfinished_tasks']:,}. Those whose deadline has passed will fail.")
     if nothing_ran:
         print_line("They will make their effects without asking. Any that the earlier cluster has made will be repeated.")
     else:
         print_line("Each new effect of these tasks and their children will need `verify` or a person, who finds it in the inbox.")
     if shown["schedules"]:
-        print_line("These due times will get no run. Start those that you need with `taskquorum schedule run --due-at`:")
+        print_line("These due times will get no run. The earlier cluster may have run some. The newest 30 of each are listed:")
         rows = [[one["tenant"], one["id"], one["count"], " ".join(one["due_times"])] for one in shown["schedules"]]
-        print_rows(("tenant", "schedule", "count", "newest_due_times"), rows)
+        print_rows(("tenant", "schedule", "due_times", "newest"), rows)
     if shown["tokens"]:
         print_line("The backup has these tokens, including any that you have revoked since:")
         rows = [[one["id"], one["scopes"], one["tenant"], one["created_at"], one["note"]] for one in shown["tokens"]]

@@ -20,6 +20,7 @@ class Restore(msgspec.Struct):
     backup_wall_us: int = 0
     first_revision: int = 0
     doubted_below_revision: int = 0
+    doubted_until_wall_us: int = 0
     epoch_floor: int = 0
     earlier_cluster_ids: list[str] = []
     gaps: list[tuple[int, int]] = []

@@ -79,6 +79,8 @@ pub struct Restore {
     pub first_revision: u64,
     /// A task that was submitted below this revision may have made any effect in the earlier cluster.
     pub doubted_below_revision: u64,
+    /// So may a run of a schedule whose due time is not later than this.
+    pub doubted_until_wall_us: u64,
     /// Every new attempt has a higher epoch than this.
     pub epoch_floor: u32,
     /// The ids of the clusters from which this one descends, as in the cluster's status. Their clients may follow it.

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from taskquorum import Agent, Client, Dag, Task
+from taskquorum import Agent, Client, Dag, Task, TaskFailed
 from tests.support.cluster import Cluster
 from tests.support.fleet import agent_in_thread
 from tests.support.later import retention_runs, set_date
@@ -72,6 +72,12 @@ def shop(cluster, paid, fences):
         return await ctx.effect("pay", pay, order)
 
     @agent.task
+    async def checking(ctx, order):
+        if not await ctx.step("is open", lambda: bool(paid)):
+            raise TaskFailed("closed", "The shop is closed.", retryable=False)
+        return await ctx.effect("pay", pay, order, verify=lambda order: "paid" if order in paid else False)
+
+    @agent.task
     async def calling(ctx, order):
         return await ctx.call(Task("verified", order))
 
@@ -107,6 +113,20 @@ def test_no_effect_is_repeated_and_fences_rise(tmp_path):
             paid.remove(6)
             lock_tokens.append(new.leader().call("POST", "/locks/a/acquire", {"owner": "me", "ttl_ms": 1000}).body["token"])
     assert lock_tokens[1] > lock_tokens[0] + 1_000_000
+
+
+def test_a_fork_and_a_backfill_repeat_no_effect(tmp_path):
+    paid = []
+    with single() as old, Client(old.servers) as client:
+        client.put_schedule("nightly", Task("verified", 1), cron="0 3 * * *")
+        with shop(old, paid, []):
+            failed = client.submit(Task("checking", 2), wait=True, timeout_s=60)
+        file = back_up(old, tmp_path)
+    paid += [1, 2]  # The earlier cluster goes on to run the schedule and to retry the task.
+    with restored(file, 2 * DAY_S) as new, Client(new.servers) as client, shop(new, paid, []):
+        [missed] = client.confirm_restore()["schedules"]
+        ids = [client.run_schedule("nightly", due_at=missed["due_times"][0]).id, client.fork(failed.id, from_step=1)["id"]]
+        assert ([client.wait(task_id, timeout_s=60).result for task_id in ids], paid) == (["paid", "paid"], [1, 2])
 
 
 def test_nobody_is_asked_after_a_planned_move(tmp_path):

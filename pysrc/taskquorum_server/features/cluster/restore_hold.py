@@ -96,6 +96,7 @@ def confirm(call: Call) -> None:
         released.gaps = [*restored.gaps, (restored.backup_wall_us, time.time_ns() // 1000)]
         if not body.nothing_ran:
             released.doubted_below_revision = restored.first_revision
+            released.doubted_until_wall_us = released.released_us
         shown.on_hold = False
         command = cmd.PutDocument("restore", released, condition=cmd.KeyCondition(revision=revision))
         call.propose(command, lambda outcome: call.object(shown, outcome.revision))

@@ -5,6 +5,7 @@
 
 use codec::command::{Body, PutDocument};
 use codec::document::{DocumentKind, Restore};
+use codec::row::TaskRow;
 use codec::{Refusal, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, Stop, refuse};
@@ -32,6 +33,12 @@ impl Machine {
     pub fn is_held(&self) -> bool {
         self.documents.restore().is_held
     }
+
+    /// Returns whether the earlier cluster may have done this task's work after the backup.
+    pub(crate) fn may_have_run_before_restore(&self, row: &TaskRow) -> bool {
+        let restore = self.documents.restore();
+        row.submit_revision < restore.doubted_below_revision || (1..=restore.doubted_until_wall_us).contains(&row.due_wall_us)
+    }
 }
 
 impl ApplyContext<'_> {
@@ -39,12 +46,13 @@ impl ApplyContext<'_> {
     pub(crate) fn begin_hold(&mut self, backup_wall_us: u64) -> ApplyResult {
         let earlier = self.machine.documents.restore();
         // The floor follows the clock, so that it also rises if one backup is restored twice.
-        let seconds = u32::try_from((self.state.wall_us / 1_000_000).saturating_sub(EPOCH_ORIGIN_S)).unwrap_or(0);
+        let seconds = (self.state.wall_us / 1_000_000).saturating_sub(EPOCH_ORIGIN_S);
+        let by_clock = seconds + u64::from(EPOCH_GAP) * earlier.earlier_cluster_ids.len() as u64;
         let mut restore = Restore {
             is_held: true,
             backup_wall_us: if earlier.is_held { earlier.backup_wall_us } else { backup_wall_us },
             first_revision: self.state.revision,
-            epoch_floor: seconds.max(earlier.epoch_floor + EPOCH_GAP),
+            epoch_floor: u32::try_from(by_clock).unwrap_or(0).max(earlier.epoch_floor + EPOCH_GAP),
             ..earlier.clone()
         };
         restore.earlier_cluster_ids.push(format!("{:016x}", self.machine.meta().cluster_id));
@@ -68,10 +76,10 @@ impl ApplyContext<'_> {
         Ok(is_lower)
     }
 
-    /// Puts all effects in doubt if the task is from the backup. Call it before the task gets an attempt or children.
+    /// Puts all effects in doubt if the earlier cluster may have made them. Call it before the task gets an attempt or children.
     pub(crate) fn doubt_restored_task(&mut self, id: TaskId) -> ApplyResult {
-        let doubted_below = self.machine.documents.restore().doubted_below_revision;
-        if self.task(id)?.submit_revision < doubted_below {
+        let machine = self.machine;
+        if machine.may_have_run_before_restore(self.task(id)?) {
             self.doubt_all_effects(id)?;
         }
         Ok(())

@@ -19,15 +19,15 @@ use crate::core::view::View;
 /// relying on the log alone.
 pub const SEED_INDEX: u64 = 1;
 pub const SEED_TERM: u64 = 1;
-/// Number of revisions to skip on restore, in case the old cluster is still running and using them. This is the equivalent of
+/// Number of revisions to skip on restore if the clock cannot be used, in case the old cluster is still running and using them. This is the equivalent of
 /// etcd's `--bump-revision`.
 const SEED_REVISION_GAP: u64 = 1_000_000_000;
 
 /// Returns the first revision of a cluster that is restored from a backup of this revision. Locks use revisions as their fences,
-/// so it also follows the clock, in case that the same backup has been restored before.
+/// so it follows the clock, in case that the same backup has been restored before. No cluster uses revisions that quickly.
 pub fn seed_revision(backup_revision: u64, bootstrap: &Bootstrap) -> u64 {
     let by_clock = if starts_on_hold(bootstrap) { bootstrap.wall_us / 10 } else { 0 };
-    by_clock.max(backup_revision + SEED_REVISION_GAP)
+    if by_clock > backup_revision { by_clock } else { backup_revision + SEED_REVISION_GAP }
 }
 
 fn starts_on_hold(bootstrap: &Bootstrap) -> bool {

@@ -68,6 +68,9 @@ impl ApplyContext<'_> {
         self.insert(id, row, &spec.payload)?;
         self.copy_journal(original_id, &original, id)?;
         self.copy_unlisted_effects(id, &original)?;
+        if self.machine.may_have_run_before_restore(&original) {
+            self.doubt_all_effects(id)?;
+        }
         if has_new_data {
             self.note_new_data(id, original_id)?;
         }

@@ -24,7 +24,7 @@ _PROMPTS: Final[dict[Doubt, str]] = {
     "repeat": f"An earlier call of the effect {{}} may have happened, and this call may repeat it. {_ASK} {_DIFFERENT}",
     "checkpoint": f"An earlier attempt may have called the effect {{}} {BEFORE_CHECKPOINT}. {_ASK} {_DIFFERENT} If they are the "
     "same, avoid this question by skipping the call when the task has a checkpoint.",
-    "restart": f"This work has started again, and its earlier run has called the effect {{}}. {_ASK} {_DIFFERENT}",
+    "restart": f"This work has started again, and its earlier run may have called the effect {{}}. {_ASK} {_DIFFERENT}",
 }
 _KEPT: Final = f"This work has started again, and has kept an earlier call of the effect {{}}. {_ASK}"
 _IN_COMMON: Final[dict[Shared, str]] = {
@@ -45,7 +45,7 @@ def prompt(doubt: Doubt, call: DurableCall) -> str:
         in_common = _IN_COMMON.get(repeats[1], "") if repeats else ""
         lines.append(f"{EARLIER_CALL}{_earlier(call.earlier)}. This call is {_described(call.id, call.extra_notes)}.{in_common}")
     elif doubt == "restart":
-        lines.append("No record of that call is left. After a restore from a backup, it may never have been made.")
+        lines.append("No record shows whether it did, as after a restore from a backup. Check before you answer.")
     if call.own_key:
         lines.append(f"This is call number {call.id.n + 1} with that name and the key {call.own_key!r:.200}.")
     elif call.id.n:
