@@ -82,6 +82,11 @@ def test_a_schedule_with_overlap_alone_catches_up_without_a_flood(overlap, kept)
     assert next_run(hourly, first_us, now_us) == ([first_us], 0, first_us + hour_us)
 
 
+def test_a_queue_loses_no_run_to_a_restart():
+    due_us = NOW_US - 30 * SECOND_US
+    assert next_run(schedule(every_ms=1000, overlap="queue"), due_us, NOW_US) == ([due_us], 0, due_us + SECOND_US)
+
+
 def test_intervals_are_counted_from_1970() -> None:
     every = schedule(every_ms=1500)
     assert calendars.next_due_us(every, NOW_US) == NOW_US + SECOND_US

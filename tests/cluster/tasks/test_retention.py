@@ -77,6 +77,28 @@ def test_children_stay_with_their_run_and_its_cost_never_shrinks(cluster):
         assert sorted(task["task_type"] for task in client.list().items) == ["draft", "watch"]
 
 
+def test_a_large_run_costs_neither_others_nor_itself_their_results(cluster):
+    agent = Agent(cluster.servers, slots=4, drain_grace_s=0)
+    agent.add("echo", lambda ctx, data: data)
+
+    @agent.task
+    async def survey(ctx, _):
+        results = await ctx.gather(Task("echo", number) for number in range(30))
+        await ctx.wait_for_signal("go")
+        return sum(results)
+
+    with Client(cluster.servers) as client, agent_in_thread(agent):
+        client.put_document("settings", "", {"retention": {"tasks_max": 10}})
+        run = client.submit(Task("survey")).id
+        until(lambda: client.get(run).status == "input_required", "the run waits")
+        others = [client.submit(Task("echo", number), wait=True).id for number in range(11)]
+        until(lambda: is_gone(cluster, others[0]), "retention has run", 60)
+        assert ([client.get(task_id).result for task_id in others[1:]], client.cost(run)["tasks"]) == (list(range(1, 11)), 31)
+        client.signal("go")
+        until(lambda: retention_runs(cluster) and client.cost(run)["tasks"] == 1, "the children are deleted", 60)
+        assert client.get(run).result == 435
+
+
 def test_an_idempotency_key_lasts_for_a_day_after_its_task_has_ended(cluster):
     def submit(key):
         return client.submit(Task("refund"), idempotency_key=key).id

@@ -71,7 +71,8 @@ def debt(schedule: Schedule, owed_us: Sequence[int], due_us: int, now_us: int) -
 def next_run(schedule: Schedule, due_us: int, now_us: int) -> Debt:
     """Works like `debt` for a schedule with `overlap`, which handles one due time at a time and keeps none."""
     if schedule.catch_up_ms is UNSET:
-        earliest_us = missed(schedule, due_us, now_us, _owed_max(schedule) if schedule.overlap == "queue" else 1).newest[0]
+        newest = missed(schedule, due_us, now_us, _owed_max(schedule) if schedule.overlap == "queue" else 1).newest
+        earliest_us = min(newest[0], now_us - ALWAYS_SENT[1] * 1000)
     else:
         earliest_us = _earliest_us(schedule, now_us)
     if due_us >= earliest_us:

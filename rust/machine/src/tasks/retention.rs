@@ -24,7 +24,7 @@ use crate::core::version::STEPS_VERSION;
 use crate::steps::cost::add_amounts;
 use crate::steps::rows::{GetRow, child_of_step};
 use crate::tasks::dag::pairs_of;
-use crate::tasks::retention_cursor::RetentionCursor;
+use crate::tasks::retention_cursor::{Exempt, RetentionCursor};
 use crate::tasks::task::{decode_task, parent_of, stored_bytes, task_row};
 
 /// Maximum number of ended tasks that one scan examines.
@@ -73,6 +73,7 @@ pub(super) struct Selection {
     items_max: usize,
     surplus: u64,
     surplus_bytes: u64,
+    exempt: Exempt,
     steps: u32,
     step_bytes: u64,
     pub(super) effort: usize,
@@ -84,6 +85,13 @@ impl Selection {
         self.surplus_bytes = self.surplus_bytes.saturating_sub(stored_bytes);
         self.surplus = self.surplus.saturating_sub(1);
         self.ids.push(id.to_vec());
+    }
+
+    /// Leaves a needed task out of the limits. Otherwise one long run would make all newer tasks expire at once.
+    pub(super) fn exempt(&mut self, id: TaskId, stored_bytes: u64) {
+        self.surplus = self.surplus.saturating_sub(1);
+        self.surplus_bytes = self.surplus_bytes.saturating_sub(stored_bytes);
+        self.exempt = Exempt { tasks: self.exempt.tasks + 1, bytes: self.exempt.bytes + stored_bytes, last: Some(id) };
     }
 
     /// Returns whether this task, which is not plain, has been selected.
@@ -224,10 +232,12 @@ impl Machine {
         left: usize,
         cursor: &mut RetentionCursor,
     ) -> Result<Vec<Vec<u8>>, ReadError> {
+        let ended_bytes = (self.meta.ended_bytes + self.entities.ended_bytes()).saturating_sub(cursor.exempt.bytes);
         let mut chosen = Selection {
             items_max: left,
-            surplus: self.ended_tasks().saturating_sub(limits.tasks_max),
-            surplus_bytes: (self.meta.ended_bytes + self.entities.ended_bytes()).saturating_sub(limits.tasks_bytes_max),
+            surplus: self.ended_tasks().saturating_sub(cursor.exempt.tasks).saturating_sub(limits.tasks_max),
+            surplus_bytes: ended_bytes.saturating_sub(limits.tasks_bytes_max),
+            exempt: cursor.exempt,
             ..Selection::default()
         };
         self.resume_tree(rows, &mut chosen, &mut cursor.tree)?;
@@ -250,12 +260,16 @@ impl Machine {
             }
             seen += 1;
             let Ok(task) = TaskId::from_slice(id) else { return true };
+            if chosen.exempt.last == Some(task) {
+                return true;
+            }
             match plain.binary_search_by_key(&task, |plain| plain.id).ok().filter(|_| !self.is_needed(task)) {
                 Some(at) => chosen.add(task, plain[at].row_bytes, plain[at].stored_bytes),
                 None => read = self.choose_tree(rows, (task, before), &mut chosen, &mut cursor.tree),
             }
             read.is_ok()
         })?;
+        cursor.exempt = chosen.exempt;
         cursor.count(seen.saturating_sub(chosen.ids.len()), is_cut_short || cursor.tree.is_unfinished());
         read.map(|()| chosen.ids)
     }

@@ -1,5 +1,7 @@
 //! [`RetentionCursor`] keeps the leader's position between the bounded scans that make up one pass over the expired data.
 
+use codec::TaskId;
+
 use crate::tasks::retention_tree::TreeWalk;
 
 /// Shortest time between the end of a pass and the start of the next, in microseconds. A new pass starts from the oldest row,
@@ -10,12 +12,22 @@ const REST_PER_KEPT_TASK_US: u64 = 250;
 /// A wall time that is ahead by more than this many microseconds counts as a jump of the clock, which must not delete anything.
 pub const CLOCK_JUMP_US: u64 = 60_000_000;
 
+/// The ended tasks that this pass has found to be needed by unfinished ones.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Exempt {
+    pub(super) tasks: u64,
+    pub(super) bytes: u64,
+    /// A scan can begin with the task at which the previous one has ended.
+    pub(super) last: Option<TaskId>,
+}
+
 /// The position in each index at which the next scan for expired data resumes. Rows before it are either still needed or already
 /// deleted. Skipping them matters, because the store is slow to scan over deleted rows until it has compacted them.
 #[derive(Default)]
 pub struct RetentionCursor {
     pub(super) by_end: Vec<u8>,
     pub(super) tree: TreeWalk,
+    pub(super) exempt: Exempt,
     pub(super) by_key_age: Vec<u8>,
     pub(super) cluster_us: u64,
     pub(super) wall_us: u64,

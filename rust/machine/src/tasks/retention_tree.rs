@@ -1,19 +1,22 @@
 //! Makes a task's descendants expire together with it, because its result, its cost and its retry need them.
 //!
 //! A root is deleted before its descendants, so that nobody sees it without them. A child whose step its parent has forgotten
-//! expires by itself. It is deleted after its descendants, so that each of them can pass its cost on to the next task above.
+//! expires by itself. Under a limit on count or size, so does a called child of a completed task, which has a copy of its result.
+//! Such a child is deleted after its descendants, so that each of them can pass its cost on to the next task above.
 
 use std::collections::VecDeque;
 
 use codec::TaskId;
-use codec::row::{Cf, ReadError, StateRead, TaskRow, index};
+use codec::row::{Cf, ReadError, StateRead, Status, TaskRow, index};
 
+use crate::blobs::ended_tasks::ReleasedBlobs;
 use crate::core::effort::row_effort;
+use crate::core::limits::{CALL_DEPTH_MAX, NESTING_MAX};
 use crate::core::machine::Machine;
 use crate::steps::effects::has_unlisted_work;
 use crate::steps::rows::child_of_step;
 use crate::tasks::retention::{Selection, USUAL_ROW_BYTES};
-use crate::tasks::task::{parent_of, task_row};
+use crate::tasks::task::{parent_of, stored_bytes, task_row};
 
 /// Number of children that are listed at once.
 const PAGE_CHILDREN: usize = 256;
@@ -69,10 +72,10 @@ fn stored_task(rows: &dyn StateRead, id: TaskId) -> Result<Option<TaskRow>, Read
     rows.get(Cf::Task, &id.0)?.map(|value| task_row(id, &value)).transpose()
 }
 
-/// Returns the id of the task's parent, unless that is deleted. A newer task can have the id of a deleted one.
-fn stored_parent(rows: &dyn StateRead, child: &TaskRow) -> Result<Option<TaskId>, ReadError> {
+/// Returns the task's parent, unless that is deleted. A newer task can have the id of a deleted one.
+fn stored_parent(rows: &dyn StateRead, child: &TaskRow) -> Result<Option<(TaskId, TaskRow)>, ReadError> {
     let Some(id) = parent_of(child) else { return Ok(None) };
-    Ok(stored_task(rows, id)?.filter(|parent| parent.submit_revision <= child.submit_revision).map(|_| id))
+    Ok(stored_task(rows, id)?.filter(|parent| parent.submit_revision <= child.submit_revision).map(|parent| (id, parent)))
 }
 
 impl Machine {
@@ -87,11 +90,18 @@ impl Machine {
     ) -> Result<(), ReadError> {
         let row = stored_task(rows, id)?.unwrap_or_default();
         let parent = stored_parent(rows, &row)?;
-        let belongs_to_parent = match (parent, &row.call) {
-            (Some(parent), Some(step)) => child_of_step(&|cf, key| rows.get(cf, key), parent, step)? == Some(id),
+        let is_over_limit = row.completed_wall_us >= expired_before_us;
+        let belongs_to_parent = match (&parent, &row.call) {
+            (Some((_, above)), Some(_)) if is_over_limit && above.status() == Status::Completed && row.join.is_none() => false,
+            (Some((parent, _)), Some(step)) => child_of_step(&|cf, key| rows.get(cf, key), *parent, step)? == Some(id),
             _ => parent.is_some(),
         };
-        if belongs_to_parent || chosen.has(id) || !self.is_forgettable(rows, id, &row)? {
+        if !self.is_forgettable(rows, id, &row)? || (belongs_to_parent && self.has_live_ancestor(rows, &row)?) {
+            let blob_bytes = ReleasedBlobs::default().add(self, rows, id, &row)?;
+            chosen.exempt(id, stored_bytes(&row) as u64 + blob_bytes);
+            return Ok(());
+        }
+        if belongs_to_parent || chosen.has(id) {
             return Ok(());
         }
         if parent.is_none() {
@@ -100,6 +110,18 @@ impl Machine {
         walk.ended_until_us = expired_before_us.max(row.completed_wall_us);
         walk.path.push(Visit::new(id, row, parent.is_none()));
         self.walk_on(rows, chosen, walk)
+    }
+
+    fn has_live_ancestor(&self, rows: &dyn StateRead, row: &TaskRow) -> Result<bool, ReadError> {
+        let mut above = parent_of(row);
+        for _ in 0..=CALL_DEPTH_MAX + NESTING_MAX {
+            let Some(id) = above else { break };
+            if self.tasks.contains_key(&id) {
+                return Ok(true);
+            }
+            above = stored_task(rows, id)?.as_ref().and_then(parent_of);
+        }
+        Ok(false)
     }
 
     /// Continues with the tree of the previous command, unless that command has kept the root.
