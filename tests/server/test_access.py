@@ -19,7 +19,9 @@ NEEDS = st.builds(Permission, st.lists(st.sampled_from(access.SCOPES), max_size=
 
 
 def stored(token: str, **more: object) -> bytes:
-    return msgspec.json.encode({"hash": access.digest(token), "scopes": ["submit"], "tenant": "a", "knows_log_scope": True, **more})
+    return msgspec.json.encode(
+        {"hash": access.digest(token), "scopes": ["submit"], "tenant": "a", "knows_log_scope": True, **more}
+    )
 
 
 @given(PRINCIPALS, NEEDS)
