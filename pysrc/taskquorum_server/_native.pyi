@@ -61,6 +61,7 @@ __all__ = [
     "VirtualNode",
     "__version__",
     "check_config",
+    "free_memory_at_once",
     "inspect_directory",
     "limit_reads",
     "log_as_node",

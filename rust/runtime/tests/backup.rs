@@ -4,7 +4,8 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use codec::command::{Body, PutKey};
+use codec::command::{Body, PutDocument, PutKey};
+use codec::document::DocumentKind;
 use codec::log::{Bootstrap, BootstrapMember, Seed};
 use node::{ProposalEnd, Token};
 use runtime::Notice;
@@ -60,7 +61,15 @@ impl Node {
 
     fn put(&mut self, key: &str) {
         let (tenant, key) = ("default".to_owned(), key.to_owned());
-        let body = Body::PutKey(PutKey { tenant, key, value: vec![b'1'; 3_000], ..PutKey::default() });
+        self.propose(Body::PutKey(PutKey { tenant, key, value: vec![b'1'; 3_000], ..PutKey::default() }));
+    }
+
+    fn confirm_restore(&mut self) {
+        let kind = DocumentKind::Restore as i32;
+        self.propose(Body::PutDocument(PutDocument { kind, value: b"{}".to_vec(), ..PutDocument::default() }));
+    }
+
+    fn propose(&mut self, body: Body) {
         let token = self.handle.propose(vec![body], TIMEOUT).expect("room");
         let notice = self.wait(Some(token));
         assert!(matches!(notice, Some(Notice::Proposed { end: ProposalEnd::Applied, .. })), "{notice:?}");
@@ -167,6 +176,8 @@ fn a_backup_is_restored_as_a_new_cluster() {
         assert_eq!(node.handle.view().members.len(), 3);
         assert!(!node.service.handle().state().path().join("../seed").exists());
     }
+    nodes[0].put("on hold");
+    nodes[0].confirm_restore();
     nodes[0].put("new");
     for node in nodes.drain(..) {
         node.stop();
@@ -175,6 +186,7 @@ fn a_backup_is_restored_as_a_new_cluster() {
     for node in &mut nodes {
         node.wait(None);
         assert!(node.has("new") && node.has("k7"));
+        assert!(!node.has("on hold"));
     }
     for node in nodes {
         node.stop();
@@ -238,8 +250,14 @@ fn an_interrupted_first_start_after_a_restore_is_finished() {
         let mut opened = DataDirectory::open(&config.data_dir, "a", &RocksOptions::default()).expect("opens");
         let members = vec![BootstrapMember { node_id: "a".to_owned(), raft_id: 5, address: "127.0.0.1:1".to_owned() }];
         let seed = Some(Seed { digest: vec![1; 16], revision: manifest.revision, cluster_us: manifest.cluster_us, hash });
-        let bootstrap =
-            Bootstrap { cluster_id: 77, members, wall_us: manifest.wall_us, seed, machine_version: machine::MACHINE_VERSION };
+        let bootstrap = Bootstrap {
+            cluster_id: 77,
+            members,
+            wall_us: manifest.wall_us,
+            seed,
+            machine_version: machine::MACHINE_VERSION,
+            disk_bytes: 0,
+        };
         let identity = codec::log::Identity {
             raft_id: 5,
             node_id: "a".to_owned(),

@@ -157,9 +157,10 @@ async def test_a_large_checkpoint_survives_a_wait(shared, forgets):
         assert outcome(await fleet.run("job")) == (3_000_000, [])
 
 
-@pytest.mark.parametrize(("has_rival", "expected", "calls"), [(False, [0, 1], 1), (True, [10, 11], 2)])
-async def test_a_task_conflicts_only_with_the_writes_of_others(shared, has_rival, expected, calls):
-    key, paid, warnings = uuid.uuid4().hex, [], ["write_kept"] * has_rival
+@pytest.mark.parametrize(("has_rival", "expected"), [(False, [0, 1]), (True, [0, 10])])
+async def test_a_change_after_the_tasks_own_update_is_no_conflict(shared, has_rival, expected):
+    key = uuid.uuid4().hex
+    paid = []
 
     async def save(value):
         paid.append(value)
@@ -177,7 +178,7 @@ async def test_a_task_conflicts_only_with_the_writes_of_others(shared, has_rival
         if has_rival:
             await fleet.client.kv_put(key, 10)
         await fleet.client.give_input(task.id, True)
-        assert (outcome(await fleet.client.wait(task.id, timeout_s=30)), len(paid)) == ((expected, warnings), calls)
+        assert (outcome(await fleet.client.wait(task.id, timeout_s=30)), paid) == ((expected, []), [1])
 
 
 @pytest.mark.parametrize("retry", [3, None])
@@ -328,7 +329,7 @@ async def test_a_task_suspends_while_it_holds_its_own_wrapped_semaphore(shared, 
         assert outcome(task) == ([1, 2], [])
 
 
-@pytest.mark.parametrize(("rivals", "expected"), [([None], 1), ([10], 11), ([10, None], 11), ([10, 20], 21)])
+@pytest.mark.parametrize(("rivals", "expected"), [([None], 1), ([10], 10), ([10, None], 10), ([10, 20], 20)])
 @pytest.mark.slow_cases
 async def test_a_write_that_runs_again_counts_once_and_keeps_the_writes_of_others(shared, rivals, expected):
     key, left = f'"{uuid.uuid4().hex}', list(rivals)

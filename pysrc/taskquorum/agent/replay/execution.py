@@ -258,6 +258,7 @@ class Execution:
                     # Retries remain, so do not record the error. The next attempt runs the step again.
                     return self._abandon(call, work, round_)
                 if has_tries_left and may_repeat and work.retry is not None:
+                    pause_s = work.retry.pause_s(failed)
                     has_paid = any(call.cost.values())
                     self._abandon(call, work, round_)
                     if has_paid and work.estimate is None and not is_cleanup:
@@ -266,7 +267,7 @@ class Execution:
                     round_ = round_ + 1
                     refused = 0
                     is_in_doubt = call.kind == "effect"
-                    await self._prepare_repetition(call, work.retry.pause_s(failed))
+                    await self._prepare_repetition(call, pause_s)
                     continue
                 call.raised = error
                 if call.kind == "effect":
