@@ -21,7 +21,7 @@ BUGS = {
     "a new child is not told": (14, Doubts, "for_child", lambda *_: []),
     "forget_steps keeps no digests": (68, forgotten, "with_digests", lambda notes, kept: notes),
     "new data is ignored": (13, KeptEffects, "_is_outdated", lambda *_: False),
-    "a keyword makes another call": (0, entries, "usual_spelling", lambda *_: None),
+    "a keyword makes another call": (99, entries, "usual_spelling", lambda *_: None),
 }
 """Each bug has the seed at which the search starts, and a replacement for one function."""
 

@@ -456,15 +456,14 @@ async def test_a_result_includes_the_revisions_of_the_keys_that_were_read(client
     @agent.task("async")
     async def reads(ctx: Context, data: Any) -> Any:
         first = await ctx.read("read/key")
-        await client.kv_put("read/key", 2)
+        # The task's own write settles its first read, so the result depends on the second.
+        written["read/key"] = (await client.kv_put("read/key", 2))["revision"]
         return [first, await ctx.read("read/key")]
 
+    written = {}
     revision = (await client.kv_put("read/key", 1))["revision"]
     async with running(agent):
-        for task_type, result, expected in [
-            ("plain", [1, None], {"read/key": revision, "none": 0}),
-            ("async", [1, 2], {"read/key": revision}),
-        ]:
+        for task_type, result, expected in [("plain", [1, None], {"read/key": revision, "none": 0}), ("async", [1, 2], written)]:
             submitted = await client.submit(Task(task_type))
             [task, *_] = await asyncio.to_thread(until, partial(proxy.reported, "results", submitted.id), "a result is sent")
             assert (task["result"], task["read_revisions"]) == (result, expected)

@@ -141,6 +141,7 @@ EXAMPLES: Final[dict[str, tuple[str, ...]]] = {
     "cluster replace": ("taskquorum cluster replace node-2",),
     "cluster access-control": ("taskquorum cluster access-control on",),
     "cluster confirm-move": ("taskquorum cluster confirm-move",),
+    "cluster confirm-restore": ("taskquorum cluster confirm-restore", "taskquorum cluster confirm-restore --nothing-ran"),
     "cluster transfer": ("taskquorum cluster transfer node-2",),
     "cluster snapshot": ("taskquorum cluster snapshot",),
     "cluster verify": ("taskquorum cluster verify",),

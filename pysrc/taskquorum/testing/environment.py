@@ -23,6 +23,7 @@ from taskquorum.agent.devices import GPU_RESOURCE
 from taskquorum.agent.runner import task_factory as exit_guard
 from taskquorum.agent.runner.typed_function import with_types
 from taskquorum.agent.runtime.callers import running_loop, spawn
+from taskquorum.agent.steps.key_reads import is_read_row
 from taskquorum.agent.steps.task_types import unlisted_type
 from taskquorum.client.task import Dag, MaxCost, max_cost_to_wire
 from taskquorum.common.json_values import decode, encode_bounded
@@ -217,13 +218,14 @@ class TaskEnvironment:
 
     @property
     def journal(self) -> list[Mapping[str, Any]]:
-        """All journal entries, in the format of `Client.steps`. Unlike `steps`, this includes questions and signals."""
+        """All journal entries, in the format of `Client.steps`. Unlike `steps`, this includes questions, signals and reads."""
         return [row for row in self._task.memory.store.shown_rows if not is_input_row(row)]
 
     @property
     def steps(self) -> list[Mapping[str, Any]]:
         """The recorded steps, effects, sleeps and children, each with `name`, `key`, `n`, `status`, and `result` or `error`."""
-        return [row for row in self.journal if row.get("kind") not in ("question", "signal") and row["status"] != "open"]
+        calls = [row for row in self.journal if row.get("kind") not in ("question", "signal") and not is_read_row(row)]
+        return [row for row in calls if row["status"] != "open"]
 
     @property
     def questions(self) -> list[Mapping[str, Any]]:

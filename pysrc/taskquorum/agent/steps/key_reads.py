@@ -10,7 +10,7 @@ the next read of the key is checked afresh.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from concurrent.futures import Future
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, Unpack
@@ -32,6 +32,11 @@ if TYPE_CHECKING:
 _NAME: Final = "ctx.read"
 _FORGOTTEN_PLACE: Final = "forgotten"
 _IN_LOG_BYTES_MAX: Final = 64 << 10
+
+
+def is_read_row(row: Mapping[str, Any]) -> bool:
+    """Returns whether a journal entry holds the value of a read."""
+    return bool(row["name"] == _NAME)
 
 
 def read(state: AttemptState, key: str) -> Future[Any]:
