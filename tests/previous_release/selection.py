@@ -241,5 +241,7 @@ TYPESCRIPT_EXPECTED_TO_DIFFER: tuple[str, ...] = (
     # These expect a warning where a task now fails or asks.
     "a retry from a step runs later steps again, keeps effects",
     "a cycle through a tool's Set causes a warning",
+    # This drops a client's first response, which now only names the cluster. The call then succeeds.
+    "an answer or a retry whose response is lost is reported as possibly applied",
 )
 """Patterns for the names of TypeScript tests that are left out, for the same reason as `EXPECTED_TO_DIFFER`."""

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { startAgent, startSite } from "./support.ts";
 
-// With this limit, the nodes have room for about 500 tasks with the labels below.
-process.env.TASKQUORUM_MEMORY_BYTES = String(128 << 20);
+// With this limit, the nodes have room for a few hundred tasks with the labels below.
+process.env.TASKQUORUM_MEMORY_BYTES = String(160 << 20);
 const { servers, client } = await startSite();
 const labels = Object.fromEntries(Array.from({ length: 16 }, (_, at) => [`note-${at}`, "n".repeat(250)]));
 

@@ -43,7 +43,8 @@ export function losingResponses(count: number): typeof fetch {
   let left = count;
   return async (url, options) => {
     const response = await fetch(url, options);
-    if (options?.method !== "POST" || left-- <= 0) return response;
+    const onlyNamesCluster = response.status === 428;
+    if (options?.method !== "POST" || onlyNamesCluster || left-- <= 0) return response;
     await response.arrayBuffer();
     throw new TypeError("fetch failed", { cause: Object.assign(new Error("other side closed"), { code: "UND_ERR_SOCKET" }) });
   };
