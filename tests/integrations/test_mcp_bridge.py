@@ -4,6 +4,7 @@ import contextlib
 import http.server
 import json
 import threading
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from typing import Any
@@ -33,10 +34,22 @@ def losing_responses(node: Node, status: int | None) -> Iterator[tuple[str, list
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             body = self.rfile.read(int(self.headers["Content-Length"]))
-            with urllib.request.urlopen(urllib.request.Request(node.url + self.path, body, dict(self.headers))) as response:
-                lost.append(json.load(response))
+            try:
+                with urllib.request.urlopen(urllib.request.Request(node.url + self.path, body, dict(self.headers))) as response:
+                    lost.append(json.load(response))
+            except urllib.error.HTTPError as refusal:
+                # The first request only learns the cluster's id.
+                self.relay(refusal)
+                return
             if status is not None:
                 self.send_error(status)
+
+        def relay(self, refusal):
+            with refusal:
+                self.send_response(refusal.code)
+                self.send_header("Content-Type", refusal.headers["Content-Type"])
+                self.end_headers()
+                self.wfile.write(refusal.read())
 
     with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()

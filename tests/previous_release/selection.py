@@ -135,6 +135,9 @@ EXPECTED_TO_DIFFER: dict[str, str] = {
     "tests/integrations/test_sessions.py::test_a_processor_that_is_listed_first_causes_a_warning_and_loses_no_history": (
         "The stored messages reached the model unprocessed, with only a warning."
     ),
+    "tests/cluster/budgets/test_max_cost.py::test_settings_without_a_currency_keep_it": (
+        "A reset of the settings changed the currency in which the recorded costs were shown."
+    ),
 }
 """The previous release's tests that must now fail, because they assert a bug that this version fixes. Each key is a pattern for
 `fnmatch`, and each value describes the bug.
