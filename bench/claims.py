@@ -1,33 +1,42 @@
 """Measures the rate of plain tasks, and of tasks that take turns on one claim: `python -m bench.claims`.
 
-To compare with another build, pass the path of its Python. The two builds then run in turn.
+To compare with another build, pass the path of its Python. Both clusters then stay up and run short bursts in turn, because the
+host's speed changes within seconds. The other build must be optimised, which the one from `make earlier` is not.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
+import contextlib
+import itertools
 import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from bench.cluster import WarmCluster
 from taskquorum import Agent, AsyncClient, Context, Task
 
-ROUNDS: Final = 6
+CLUSTERS: Final = 4
+"""How often each build starts a new cluster."""
+BURSTS: Final = 10
+"""The bursts of each case on one cluster."""
 BATCH_TASKS: Final = 250
 CASES: Final = {
-    "plain": (Task("plain"), 80),
-    "one claim": (Task("plain", writes=["document"]), 3),
-    "one claim and a step": (Task("step", writes=["document"]), 2),
-    "one claim and a key": (Task("update", writes=["state/count"]), 1),
+    "plain": (Task("plain"), 2_500),
+    "one claim": (Task("plain", writes=["document"]), 100),
+    "one claim and a step": (Task("step", writes=["document"]), 50),
+    "one claim and a key": (Task("update", writes=["state/count"]), 50),
 }
-"""The task of each case, and its number of batches."""
+"""The task of each case, and the number of tasks in a burst."""
+WORKER_OPTION: Final = "--worker"
 
 
-async def rates(servers: str) -> dict[str, float]:
+async def run_bursts(servers: str) -> None:
+    """Runs a burst of each case that standard input names, and prints its rate."""
+
     async def plain(_ctx: Context, _data: Any) -> None:
         pass
 
@@ -41,38 +50,66 @@ async def rates(servers: str) -> dict[str, float]:
     for function in (plain, step, update):
         agent.add(function.__name__, function)
     stop = asyncio.Event()
-    found = {}
     async with AsyncClient(servers) as client, asyncio.TaskGroup() as group:
         group.create_task(agent.serve(stop))
         await client.kv_put("count", 0)
-        for name, (task, batches) in CASES.items():
-            await client.submit(task, wait=True, timeout_s=60)
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            task, count = CASES[line.strip()]
             began = time.monotonic()
-            for _ in range(batches):
-                submitted = await client.submit_many([task] * BATCH_TASKS)
+            for batch in itertools.batched([task] * count, BATCH_TASKS, strict=False):
+                submitted = await client.submit_many(batch)
                 assert (await client.wait(submitted[-1].id, timeout_s=60)).succeeded
-            found[name] = batches * BATCH_TASKS / (time.monotonic() - began)
+            print(count / (time.monotonic() - began), flush=True)
         stop.set()
-    return found
 
 
-def compare(other: str) -> None:
-    ratios: dict[str, list[float]] = {name: [] for name in CASES}
-    for number in range(ROUNDS):
-        order = (other, sys.executable) if number % 2 else (sys.executable, other)
-        found = {python: json.loads(subprocess.check_output([python, "-m", "bench.claims"], timeout=180)) for python in order}
-        for name, values in ratios.items():
-            values.append(found[sys.executable][name] / found[other][name])
-    for name, values in ratios.items():
-        print(f"{name}: {statistics.median(values):.2f} times the other rate ({min(values):.2f} to {max(values):.2f})")
+@contextlib.contextmanager
+def warm_build(python: str) -> Iterator[Callable[[str], float]]:
+    """Starts a build's cluster and agent. Yields a function that runs one burst of a case and returns its rate."""
+    command = [python, "-m", "bench.claims", WORKER_OPTION]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as worker:
+
+        def rate_of(case: str) -> float:
+            assert worker.stdin is not None and worker.stdout is not None
+            print(case, file=worker.stdin, flush=True)
+            return float(worker.stdout.readline())
+
+        for case in CASES:
+            rate_of(case)
+        yield rate_of
+
+
+def measure() -> None:
+    with warm_build(sys.executable) as rate_of:
+        for case in CASES:
+            print(f"{case}: {statistics.median(rate_of(case) for _ in range(BURSTS)):.0f} tasks a second")
+
+
+def compare(other_python: str) -> None:
+    ratios: dict[str, list[float]] = {case: [] for case in CASES}
+    for _ in range(CLUSTERS):
+        with warm_build(sys.executable) as own, warm_build(other_python) as other:
+            for number in range(BURSTS):
+                order = (other, own) if number % 2 else (own, other)
+                for case, values in ratios.items():
+                    rates = {rate_of: rate_of(case) for rate_of in order}
+                    values.append(rates[own] / rates[other])
+    for case, values in ratios.items():
+        low, median, high = statistics.quantiles(values)
+        print(f"{case}: {median:.2f} times the other rate (quartiles {low:.2f} and {high:.2f})")
 
 
 def main() -> None:
-    if sys.argv[1:]:
-        compare(sys.argv[1])
-        return
-    with WarmCluster(3) as cluster:
-        print(json.dumps(asyncio.run(rates(cluster.leader().url))))
+    match sys.argv[1:]:
+        case []:
+            measure()
+        case [option] if option == WORKER_OPTION:
+            with WarmCluster(3) as cluster:
+                asyncio.run(run_bursts(cluster.leader().url))
+        case [other_python]:
+            compare(other_python)
+        case _:
+            raise SystemExit(__doc__)
 
 
 if __name__ == "__main__":
