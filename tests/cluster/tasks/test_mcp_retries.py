@@ -29,7 +29,7 @@ def node() -> Iterator[Node]:
 
 
 class Orders:
-    """Orders a task that no agent runs, so that a call waits for 3 seconds."""
+    """Orders a task that no agent runs, so that a call waits until its `wait_ms` have passed."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -41,9 +41,9 @@ class Orders:
         connection.request("POST", f"/mcp{query}", json.dumps({"jsonrpc": "2.0"} | message), headers)
         return connection
 
-    def start(self, data: int = 7, **options: str) -> http.client.HTTPConnection:
+    def start(self, data: int = 7, token: str = ADMIN, query: str = "?wait_ms=3000") -> http.client.HTTPConnection:
         params = {"name": "run_task", "arguments": {"task_type": self.task_type, "data": data}}
-        return self.send({"id": 1, "method": "tools/call", "params": params}, **options)
+        return self.send({"id": 1, "method": "tools/call", "params": params}, token, query)
 
     def order(self, data: int = 7, token: str = ADMIN, tenant: str = "default") -> str:
         return result(self.start(data, token=token, query=f"?wait_ms=0&tenant={tenant}"))["structuredContent"]["id"]
