@@ -1,7 +1,9 @@
 """Measures the rate of plain tasks, and of tasks that take turns on one claim: `python -m bench.claims`.
 
-To compare with another build, pass the path of its Python. Both clusters then stay up and run short bursts in turn, because the
-host's speed changes within seconds. The other build must be optimised, which the one from `make earlier` is not.
+A burst is one short measurement: it submits some tasks and waits until the last has finished.
+
+To compare with another build, pass the path of its Python. The two builds then alternate their bursts, because the host's speed
+changes within seconds. The other build must be optimised, so do not use the one from `make earlier`.
 """
 
 from __future__ import annotations
@@ -20,9 +22,9 @@ from bench.cluster import WarmCluster
 from taskquorum import Agent, AsyncClient, Context, Task
 
 CLUSTERS: Final = 4
-"""How often each build starts a new cluster."""
+"""A comparison is repeated this many times, each time on new clusters."""
 BURSTS: Final = 10
-"""The bursts of each case on one cluster."""
+"""How many times each case is measured on one cluster."""
 BATCH_TASKS: Final = 250
 CASES: Final = {
     "plain": (Task("plain"), 2_500),
@@ -30,12 +32,12 @@ CASES: Final = {
     "one claim and a step": (Task("step", writes=["document"]), 50),
     "one claim and a key": (Task("update", writes=["state/count"]), 50),
 }
-"""The task of each case, and the number of tasks in a burst."""
+"""Maps the name of a case to the task that it submits, and to how many copies one burst submits."""
 WORKER_OPTION: Final = "--worker"
 
 
 async def run_bursts(servers: str) -> None:
-    """Runs a burst of each case that standard input names, and prints its rate."""
+    """Reads names of cases from standard input. For each name, runs one burst and prints the tasks per second."""
 
     async def plain(_ctx: Context, _data: Any) -> None:
         pass
@@ -65,7 +67,10 @@ async def run_bursts(servers: str) -> None:
 
 @contextlib.contextmanager
 def warm_build(python: str) -> Iterator[Callable[[str], float]]:
-    """Starts a build's cluster and agent. Yields a function that runs one burst of a case and returns its rate."""
+    """Starts a cluster and an agent with the given Python, and warms them up.
+
+    Yields a function that takes the name of a case, runs one burst, and returns the tasks per second.
+    """
     command = [python, "-m", "bench.claims", WORKER_OPTION]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as worker:
 

@@ -29,7 +29,7 @@ def node() -> Iterator[Node]:
 
 
 class Orders:
-    """Orders a task that no agent runs, so that a call waits until its `wait_ms` have passed."""
+    """Submits tasks through MCP. No agent runs them, so each call stays open until its wait ends."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
