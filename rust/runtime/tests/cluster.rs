@@ -6,9 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use codec::command::{Body, PutKey};
+use codec::peer::{Hello, PeerBody, SnapshotAnswer};
+use crossbeam_channel::Sender;
 use node::{ProposalEnd, Token};
 use runtime::Notice;
 use runtime::{Config, Service};
+use transport::{Net, NetConfig, NetEvent, NetHandle, PeerAccess};
 
 use support::{Node, PATIENCE, TIMEOUT, configs};
 
@@ -65,12 +68,8 @@ fn three_nodes_elect_replicate_hand_over_and_catch_up() {
     }
 }
 
-/// While a follower is down, the leader takes a snapshot and compacts its log. The follower receives the snapshot when it
-/// returns.
-#[test]
-fn a_follower_behind_the_log_is_sent_a_snapshot() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let configs = configs(directory.path(), |config| config.keep_entries = 10);
+/// Stops a follower while the leader compacts its log, and starts it again. Returns that follower and the other two nodes.
+fn catch_up_from_a_snapshot(configs: &[Config]) -> (Node, Vec<Node>) {
     let mut nodes: Vec<Node> = configs.iter().map(Node::start).collect();
     let leader = nodes[0].wait_leader();
     let behind = nodes.iter().position(|n| n.handle.node_id() != leader).expect("a follower");
@@ -89,10 +88,58 @@ fn a_follower_behind_the_log_is_sent_a_snapshot() {
     let mut back = Node::start(&configs[behind]);
     back.wait_leader();
     assert!(back.read("last").is_some());
+    (back, nodes)
+}
+
+#[test]
+fn a_follower_behind_the_log_is_sent_a_snapshot() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (back, mut nodes) = catch_up_from_a_snapshot(&configs(directory.path(), |config| config.keep_entries = 10));
     assert_eq!(back.handle.counters().snapshots_received, 1);
     nodes.push(back);
     for node in nodes {
         node.stop();
+    }
+}
+
+/// Stops a node, and listens in its place. Passes on each answer to a snapshot that arrives there.
+fn listen_in_place_of(node: Node, configs: &[Config], answers: Sender<SnapshotAnswer>) -> NetHandle {
+    let view = node.handle.view();
+    let node_id = node.handle.node_id().to_owned();
+    let raft_id = view.members.iter().find(|member| member.node_id == node_id).expect("a member").raft_id;
+    let config = configs.iter().find(|config| config.node_id == node_id).expect("its settings");
+    node.stop();
+    let machine_version_max = machine::MACHINE_VERSION;
+    let hello = Hello { cluster_id: view.cluster_id, node_id, raft_id, machine_version_max, ..Hello::default() };
+    let listen = config.raft_listen.parse().expect("an address");
+    let settings = NetConfig { listen, hello, peers: Vec::new(), tls: None, access: PeerAccess::default() };
+    let (net, handle, _) = Net::bind(settings).expect("binds");
+    std::thread::spawn(move || {
+        net.run(move |event| {
+            if let NetEvent::Received { body: PeerBody::SnapshotAnswer(answer), .. } = event {
+                // A send fails only after the test has ended.
+                let _ = answers.send(answer);
+            }
+            None
+        })
+    });
+    handle
+}
+
+/// The sender of a snapshot waits for an answer, which can get lost. The follower therefore keeps repeating it.
+#[test]
+fn a_follower_repeats_its_answer_to_a_snapshot() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let configs = configs(directory.path(), |config| config.keep_entries = 10);
+    let (back, others) = catch_up_from_a_snapshot(&configs);
+    let (sender, answers) = crossbeam_channel::unbounded();
+    let listeners: Vec<NetHandle> = others.into_iter().map(|node| listen_in_place_of(node, &configs, sender.clone())).collect();
+    for _ in 0..2 {
+        assert!(answers.recv_timeout(PATIENCE).expect("a copy of the answer").installed);
+    }
+    back.stop();
+    for listener in listeners {
+        listener.stop();
     }
 }
 
