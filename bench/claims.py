@@ -32,7 +32,7 @@ CASES: Final = {
     "one claim and a step": (Task("step", writes=["document"]), 50),
     "one claim and a key": (Task("update", writes=["state/count"]), 50),
 }
-"""Maps the name of a case to the task that it submits, and to how many copies one burst submits."""
+"""For each case: the task to submit, and how many of these tasks make up one burst."""
 WORKER_OPTION: Final = "--worker"
 
 

@@ -102,7 +102,8 @@ fn a_follower_behind_the_log_is_sent_a_snapshot() {
     }
 }
 
-/// Stops a node, and listens in its place. Passes on each answer to a snapshot that arrives there.
+/// Replaces a node with a listener that has the same address and ids. The listener sends every `SnapshotAnswer` that it receives
+/// to `answers`.
 fn listen_in_place_of(node: Node, configs: &[Config], answers: Sender<SnapshotAnswer>) -> NetHandle {
     let view = node.handle.view();
     let node_id = node.handle.node_id().to_owned();
@@ -117,7 +118,7 @@ fn listen_in_place_of(node: Node, configs: &[Config], answers: Sender<SnapshotAn
     std::thread::spawn(move || {
         net.run(move |event| {
             if let NetEvent::Received { body: PeerBody::SnapshotAnswer(answer), .. } = event {
-                // A send fails only after the test has ended.
+                // Ignore the error, which only means that the test has ended and dropped the receiver.
                 let _ = answers.send(answer);
             }
             None
