@@ -14,9 +14,9 @@ from taskquorum.agent.step_inputs.snapshots import PatchError, Snapshot
 from taskquorum.common.secret_values import has_secret
 
 FIRST_OBJECTS, OBJECTS_PER_STEP = 20_000, 50
-"""The allowance for copying inputs in one run of a function, and its growth with each step."""
+"""How many objects one run of a task function may copy from its steps' inputs at first, and how many more for each step."""
 FIRST_SEARCHED, SEARCHED_PER_PATCH = 20_000, 50
-"""The same for the searches for shared objects. Beyond it, the result of the last search applies."""
+"""The same two limits for searching for shared objects. While they are used up, the result of the last search is reused."""
 RUN_BYTES_MAX: Final = 16 << 20
 """Maximum total size of a task's patches, which leaves most of its journal for results."""
 CELL: Final = "cell."
