@@ -16,7 +16,10 @@ from taskquorum.common.secret_values import has_secret
 FIRST_OBJECTS, OBJECTS_PER_STEP = 20_000, 50
 """How many objects one run of a task function may copy from its steps' inputs at first, and how many more for each step."""
 FIRST_SEARCHED, SEARCHED_PER_PATCH = 20_000, 50
-"""The same two limits for searching for shared objects. While they are used up, the result of the last search is reused."""
+"""Limits the searches for objects that outlive the task. Each search uses up one unit for each object that it finds.
+
+A run starts with the first number of units, and each patch adds the second. With too few units, the last result is reused.
+"""
 RUN_BYTES_MAX: Final = 16 << 20
 """Maximum total size of a task's patches, which leaves most of its journal for results."""
 CELL: Final = "cell."
