@@ -203,7 +203,8 @@ pub struct Retention {
     /// Maximum number of audit records. Each takes at most 1.6 kB.
     pub audits_max: u64,
     /// How long a session is kept after its last turn has ended, in wall time. `None` keeps it until it is deleted.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    ///
+    /// `None` is shown as null. A request keeps the limits that it omits, so settings that are put back must name all of them.
     pub sessions_ms: Option<u64>,
 }
 

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from taskquorum import Client
+from taskquorum_server.features.documents.schema import Retention
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.cluster
@@ -46,3 +47,14 @@ def test_concurrent_requests_keep_each_others_limits():
         assert all(response.status < 300 for response in responses)
         retention = node.call("GET", "/settings").body["retention"]
         assert {retention[name] for name in names} == {YEAR_MS}
+
+
+def test_putting_saved_settings_back_undoes_every_change():
+    with Cluster(1) as cluster, Client(cluster.servers) as client:
+        saved = client.document("settings")
+        limits = dict.fromkeys(Retention.__struct_fields__, YEAR_MS)
+        changed = client.put_document("settings", "", {"retention": limits, "currency": "EUR", "limits": {"agents": 5}})
+        assert changed["retention"] == limits
+        restored = client.put_document("settings", "", saved)
+    assert restored["retention"]["sessions_ms"] is None
+    assert restored == saved | {"version": restored["version"], "revision": restored["revision"]}

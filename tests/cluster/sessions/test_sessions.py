@@ -414,7 +414,7 @@ def test_only_idle_sessions_expire(site, name):
         until(lambda: name not in [one["id"] for one in site.client.sessions()], "the idle session has expired")
         assert site.client.session(name + "busy")["unfinished_turns"] == 1
     finally:
-        site.client.put_document("settings", "", {**settings, "retention": {**settings["retention"], "sessions_ms": None}})
+        site.client.put_document("settings", "", settings)
 
 
 def test_the_command_line_submits_reads_and_deletes(site, name):
