@@ -108,7 +108,7 @@ def unset_settings(
 def _settings_body(shown: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the request body that leaves the settings as they are."""
     body: dict[str, Any] = copy.deepcopy({name: value for name, value in shown.items() if isinstance(value, dict)})
-    # A node of release 0.8.0 rejects null.
+    # Leave out limits that are null, because during an upgrade the request can reach a 0.8.0 node, which rejects them.
     body["retention"] = {name: limit for name, limit in body["retention"].items() if limit is not None}
     if shown.get("currency", DEFAULT_CURRENCY) != DEFAULT_CURRENCY:
         body["currency"] = shown["currency"]

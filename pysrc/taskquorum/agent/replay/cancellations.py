@@ -55,7 +55,7 @@ class Cancellations:
         """The records that would cancel children because of an error, and that wait for `confirm`."""
 
     def confirm(self) -> None:
-        """Cancels the children whose calls an error has interrupted. Call this once the function continues after that error.
+        """Cancels the child tasks that the function stopped waiting for because of an error. Call this if the function goes on.
 
         If the error fails the attempt instead, as in a `TaskGroup`, they keep running and the next attempt gets their results.
         """

@@ -14,11 +14,11 @@ from taskquorum.agent.step_inputs.snapshots import PatchError, Snapshot
 from taskquorum.common.secret_values import has_secret
 
 FIRST_OBJECTS, OBJECTS_PER_STEP = 20_000, 50
-"""How many objects one run of a task function may copy from its steps' inputs at first, and how many more for each step."""
+"""A step's inputs are copied to detect changes. A run may copy `FIRST_OBJECTS` objects, plus `OBJECTS_PER_STEP` for each step."""
 FIRST_SEARCHED, SEARCHED_PER_PATCH = 20_000, 50
-"""Limits the searches for objects that outlive the task. Each search uses up one unit for each object that it finds.
+"""Bounds the time that a run spends listing the objects that outlive the task.
 
-A run starts with the first number of units, and each patch adds the second. With too few units, the last result is reused.
+A run may list `FIRST_SEARCHED` objects, plus `SEARCHED_PER_PATCH` for each patch. Beyond that, it reuses its latest list.
 """
 RUN_BYTES_MAX: Final = 16 << 20
 """Maximum total size of a task's patches, which leaves most of its journal for results."""
