@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import importlib
 import io
 import logging
 import os
@@ -266,3 +267,89 @@ def test_a_cancel_ends_the_program(site, tmp_path):
     program = started_program(tmp_path / "pid")
     site.client.cancel(task.id)
     until(lambda: has_ended(program), "the program's end")
+
+
+SLOW_IMPORT = """
+import os, pathlib, time
+
+here = pathlib.Path(__file__).parent
+if os.getpid() != {agent}:
+    with (here / "importers").open("a") as importers:
+        print(os.getpid(), file=importers)
+    for _ in range(1200):
+        if (here / "imported").exists():
+            break
+        time.sleep(0.05)
+    if (here / "broken").exists():
+        raise ImportError("the model is missing")
+
+def job(ctx, data):
+    with (here / "runs").open("a") as runs:
+        print(data, file=runs)
+    return os.getpid()
+"""
+
+
+@pytest.fixture
+def slow_job(site, tmp_path, monkeypatch):
+    """An isolated function. Its process cannot finish importing it until the file `imported` exists."""
+    name = f"slow_{os.urandom(4).hex()}"
+    (tmp_path / f"{name}.py").write_text(SLOW_IMPORT.format(agent=os.getpid()))
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr("taskquorum.agent.isolation.parent.KILL_AFTER_S", 0.1)
+    job = importlib.import_module(name).job
+    site.serve(job, reads_program, isolation="process", slots=1)
+    return job
+
+
+def test_a_timeout_leaves_a_process_that_is_still_importing_for_the_next_attempt(site, tmp_path, slow_job):
+    for _ in range(3):
+        assert_failed(site.run(slow_job, "too late", retry=1, run_ms=500), "timeout")
+    importer = started_program(tmp_path / "importers")
+    (tmp_path / "imported").touch()
+    assert result_of(site.run(slow_job, "in time")) == importer
+    assert (tmp_path / "runs").read_text() == "in time\n"
+
+
+def test_a_timeout_ends_a_process_whose_import_hangs(site, tmp_path, slow_job, monkeypatch):
+    assert_failed(site.run(slow_job, "too late", retry=1, run_ms=500), "timeout")
+    importer = started_program(tmp_path / "importers")
+    monkeypatch.setattr("taskquorum.agent.isolation.parent.IMPORT_S_MAX", 0)
+    assert_failed(site.run(slow_job, "too late", retry=1, run_ms=500), "timeout")
+    until(lambda: has_ended(importer), "the process's end")
+    (tmp_path / "imported").touch()
+    assert result_of(site.run(slow_job, "in time")) != importer
+
+
+def test_a_task_does_not_wait_for_the_import_of_another_function(site, tmp_path, slow_job):
+    assert_failed(site.run(slow_job, "too late", retry=1, run_ms=500), "timeout")
+    started_program(tmp_path / "importers")
+    assert result_of(site.run(reads_program, {})) == "complete"
+
+
+def test_a_failed_import_is_tried_again_for_the_next_attempt(site, tmp_path, slow_job):
+    (tmp_path / "broken").touch()
+    (tmp_path / "imported").touch()
+    assert_failed(site.run(slow_job, "broken", retry=1), "ImportError", "the model is missing")
+    (tmp_path / "broken").unlink()
+    assert site.run(slow_job, "repaired", retry=1).succeeded
+
+
+def test_a_cancel_during_the_import_is_not_lost(site, tmp_path, slow_job, caplog):
+    caplog.set_level(logging.INFO, "taskquorum.agent")
+    task = site.submit(slow_job, "cancelled")
+    importer = started_program(tmp_path / "importers")
+    site.client.cancel(task)
+    until(lambda: any("cancellation requested" in line for line in caplog.messages), "the agent's notice")
+    assert not has_ended(importer)
+    (tmp_path / "imported").touch()
+    assert site.finish(task).status == "cancelled"
+    assert not (tmp_path / "runs").exists()
+
+
+def test_a_process_that_dies_while_importing_fails_one_attempt(site, tmp_path, slow_job):
+    task = site.submit(slow_job, "crashed", retry=1)
+    psutil.Process(started_program(tmp_path / "importers")).kill()
+    assert_failed(site.finish(task), "process_died", "SIGKILL")
+    (tmp_path / "imported").touch()
+    assert site.run(slow_job, "in time", retry=1).succeeded

@@ -115,6 +115,8 @@ class _Child:
         self._output = ChildOutput(writer, self._send)
         self._requests = AgentRequests(self._link, config.id, self._output.emit, keeps_steps=False)
         self._preparation: dict[str, Any] | None = preparation
+        self._functions: dict[bytes, Any] = {}
+        """The imported task functions with their defaults, keyed by their pickles."""
         self._executors: dict[tuple[str, bytes], Executor] = {}
         """Executors keyed by task type and pickled function."""
         self._executor: Executor | None = None
@@ -127,7 +129,18 @@ class _Child:
         """The variables that are restored for each attempt, because the program's import or an earlier task may change them."""
         guard(self._loop)
 
-    def _load(self, pickled: bytes) -> Any:
+    def load(self, function: bytes) -> None:
+        from taskquorum.agent.runner.outcome import ended_by
+
+        try:
+            self._functions[function] = self._unpickle(function)
+        except BaseException as error:  # noqa: BLE001 — importing runs the user's code.
+            ended = ended_by(error)
+            self._send({"ended": ended.wire, "trace": ended.trace})
+        else:
+            self._send({"loaded": True})
+
+    def _unpickle(self, pickled: bytes) -> Any:
         """Unpickles the task function and its defaults, importing the user's program first if necessary."""
         import logging
         import pickle
@@ -141,7 +154,7 @@ class _Child:
                 spawn.prepare(self._preparation)
                 self._preparation = None
             loaded = pickle.loads(pickled)
-        if not self._executors:
+        if not self._functions:
             # Configure logging only after the import, because the program may configure it itself.
             handler = logging.StreamHandler()
             handler.setFormatter(TextLines())
@@ -150,12 +163,20 @@ class _Child:
         return loaded
 
     def run(
-        self, function: bytes, assignment: dict[str, Any], inputs: dict[str, Any], has_free_slot: bool, machine_version: int
+        self,
+        function: bytes,
+        assignment: dict[str, Any],
+        inputs: dict[str, Any],
+        has_free_slot: bool,
+        machine_version: int,
+        announced: list[int],
+        is_over_budget: bool,
+        is_cancelled: bool,
     ) -> None:
         from taskquorum.agent.attempt.outbox import OutboxItem
         from taskquorum.agent.context import Context
         from taskquorum.agent.runner.executor import Executor, TaskType
-        from taskquorum.agent.runner.outcome import ended_by
+        from taskquorum.agent.runner.outcome import Stop
         from taskquorum.agent.runner.running_attempt import Attempt
 
         self._requests.has_free_slot = lambda: has_free_slot
@@ -169,18 +190,20 @@ class _Child:
         self._attempt = attempt
         self._output.begin(key)
         self._publish_effects()
-        try:
-            kind = (context.task_type, function)
-            if kind not in self._executors:
-                loaded, defaults = self._load(function)
-                types = {context.task_type: TaskType(loaded, defaults=defaults)}
-                self._executors[kind] = Executor(types, self._link, self._never, self._on_end, keeps_functions=False)
-        except BaseException as error:  # noqa: BLE001 — importing runs the user's code.
-            self._on_end(attempt, ended_by(error))
-            return
+        kind = (context.task_type, function)
+        if kind not in self._executors:
+            loaded, defaults = self._functions[function]
+            types = {context.task_type: TaskType(loaded, defaults=defaults)}
+            self._executors[kind] = Executor(types, self._link, self._never, self._on_end, keeps_functions=False)
         os.environ.update(self._fixed_variables)
         self._executor = self._executors[kind]
         self._executor.start(attempt)
+        for last_number in announced:
+            self.announce(last_number)
+        if is_over_budget:
+            self.note_over_budget()
+        if is_cancelled:
+            self.stop(Stop.CANCEL.value)
 
     async def _never(self, attempt: Attempt) -> Ended:
         raise AssertionError(

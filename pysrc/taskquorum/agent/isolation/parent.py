@@ -4,6 +4,9 @@ With isolation, a crash in C code, running out of memory or holding the GIL affe
 child runs one attempt at a time and is reused for the next. The two sides exchange length-prefixed frames over a socket. The
 agent sends pickles, and the child sends a line of JSON followed by the bytes of a value.
 
+A child gets an attempt only after it has imported the function. If the attempt times out before then, the import goes on for the
+next one. Otherwise a function whose import takes longer than `run_ms` could never run.
+
 CUDA reads `CUDA_VISIBLE_DEVICES` only once. If the agent sets that variable, a child therefore has one value for its whole life,
 and is reused only for attempts with the same devices.
 
@@ -29,7 +32,7 @@ import threading
 import time
 from collections.abc import Collection, Mapping
 from multiprocessing import spawn
-from typing import Any
+from typing import Any, NamedTuple
 
 import orjson
 
@@ -50,11 +53,14 @@ from taskquorum.common.process import watchdog_command
 
 KILL_AFTER_S = 5.0
 """Seconds that a function gets to clean up after a timeout or a lost lease before its process is killed."""
+IMPORT_S_MAX = 300.0
+"""Seconds after which an import counts as hung, so that the next timeout or lost lease kills its process."""
 FRAME = struct.Struct("!I")
 UNTIL = struct.Struct("d")
 EFFECTS = struct.Struct("2048s")
 """The labels of a child's effect threads that are still running, one per line. They follow `UNTIL` in the shared memory."""
 EFFECTS_POLL_S = 0.05
+_SLOW_IMPORT = "run_ms passed while the process was still importing the task function. Raise run_ms, or allow more attempts."
 _CHILD = "import sys; sys.path[:] = sys.argv[2:]; {}from taskquorum.agent.isolation.child import main; main(int(sys.argv[1]))"
 _PATCH = "import gevent.monkey; gevent.monkey.patch_all(); "
 """Code that applies gevent's patches before the child starts its event loop.
@@ -77,6 +83,7 @@ class Processes:
         self._lease = lease
         self._output = output
         self._functions = {name: _pickled(name, kind) for name, kind in types.items() if kind.isolated}
+        self._needs_main = any(b"__main__" in function for function in self._functions.values())
         self._cuda = CudaDevices(config.resources) if config.set_cuda_visible_devices else None
         self._children: set[ChildProcess] = set()
         self._idle: list[ChildProcess] = []
@@ -85,14 +92,14 @@ class Processes:
     async def run(self, attempt: Attempt) -> Ended:
         """Runs the attempt in an idle child process, or in a new one if no suitable one is idle."""
         visible_devices = None if self._cuda is None else self._cuda.visible_to(attempt.assignment)
-        child = self._take_idle(visible_devices) or ChildProcess(self._lease, self._output, visible_devices)
+        function = self._functions[attempt.context.task_type]
+        child = self._take_idle(function, visible_devices) or ChildProcess(self._lease, self._output, visible_devices)
         self._children.add(child)
         try:
             if not child.is_alive:
                 await self._end_surplus()
-                await child.start(self._config, any(b"__main__" in function for function in self._functions.values()))
-            child.use_cluster(self._pin.cluster_id)
-            ended = await child.run(attempt, self._functions[attempt.context.task_type])
+                child.start(self._config, self._needs_main)
+            ended = await child.run(attempt, function, self._pin)
             if not child.is_alive:
                 child.cancel_kill()
                 attempt.interrupt = lambda _: None  # Otherwise the executor would cancel this wait when the attempt is revoked.
@@ -101,15 +108,18 @@ class Processes:
         except BaseException:
             await self._end(child)
             raise
-        if child.is_alive:
-            self._idle.append(child)
-        else:
+        if not child.is_alive:
             await self._end(child)
+        elif child.importing is not None:
+            self._idle.insert(0, child)  # The last idle child is taken first.
+        else:
+            self._idle.append(child)
         return ended
 
-    def _take_idle(self, visible_devices: str | None) -> ChildProcess | None:
+    def _take_idle(self, function: bytes, visible_devices: str | None) -> ChildProcess | None:
         for child in reversed(self._idle):
-            if child.is_alive and child.visible_devices == visible_devices:
+            imports_other = child.importing is not None and child.importing.function != function
+            if child.is_alive and child.visible_devices == visible_devices and not imports_other:
                 self._idle.remove(child)
                 return child
         return None
@@ -171,6 +181,15 @@ def _wait_for(process: subprocess.Popen[bytes]) -> asyncio.Future[int]:
     return run_in_thread(process.wait, lambda wait: threading.Thread(target=wait, name="taskquorum-wait", daemon=True).start())
 
 
+class Import(NamedTuple):
+    """A child's import of a task function. It can outlast the attempt that waits for it."""
+
+    function: bytes
+    failure: asyncio.Task[Ended | None]
+    """The outcome for an attempt of this function if the import fails, and otherwise None."""
+    started_at: float
+
+
 class ChildProcess:
     """The agent's handle for one child process."""
 
@@ -195,6 +214,9 @@ class ChildProcess:
         """
         self._killing: asyncio.TimerHandle | None = None
         self._watching: asyncio.Task[None] | None = None
+        self._connecting: asyncio.Task[None] | None = None
+        self._latest_import: Import | None = None
+        self._imported: set[bytes] = set()
 
     @property
     def is_running(self) -> bool:
@@ -206,12 +228,18 @@ class ChildProcess:
         return self.is_running and not self._was_stopped
 
     @property
+    def importing(self) -> Import | None:
+        """The import that is in progress, if there is one."""
+        latest = self._latest_import
+        return None if latest is None or latest.failure.done() else latest
+
+    @property
     def effects(self) -> list[str]:
         """The child's latest result of `effect_threads.outlast_agent`, which is readable even if the child is stuck or dead."""
         labels: bytes = b"" if self._clock is None else EFFECTS.unpack_from(self._clock, UNTIL.size)[0]
         return labels.rstrip(b"\0").decode(errors="replace").splitlines()
 
-    async def start(self, config: AgentConfig, needs_main: bool) -> None:
+    def start(self, config: AgentConfig, needs_main: bool) -> None:
         """Starts the process. `needs_main` is true if the child must import the main module, because a task function is defined
         there.
         """
@@ -229,15 +257,28 @@ class ChildProcess:
             )
             self._exit_code = _wait_for(self._process)
             self._start_watchdog(self._process.pid, self._exit_code)
-            self._reader, self._writer = await asyncio.open_connection(sock=ours)
-            preparation = spawn.get_preparation_data("taskquorum-task")
-            if not needs_main:
-                preparation = {name: value for name, value in preparation.items() if not name.startswith("init_main")}
-            preparation.pop("authkey", None)
-            log_level = logging.getLogger().getEffectiveLevel()
-            self._send("start", config=config, preparation=preparation, clock=shared.fileno(), log_level=log_level)
-            # The child sends this marker once it has opened the file descriptors that it inherited.
-            self._blob_member = await self._reader.readexactly(len(MEMBER_BYTES))
+            self._connecting = spawn_task(self._loop, self._connect(ours, config, needs_main, shared.fileno()))
+
+    async def _connect(self, connection: socket.socket, config: AgentConfig, needs_main: bool, clock: int) -> None:
+        """`clock` is the number of the shared memory's file descriptor in the child."""
+        self._reader, self._writer = await asyncio.open_connection(sock=connection)
+        preparation = spawn.get_preparation_data("taskquorum-task")
+        if not needs_main:
+            preparation = {name: value for name, value in preparation.items() if not name.startswith("init_main")}
+        preparation.pop("authkey", None)
+        log_level = logging.getLogger().getEffectiveLevel()
+        self._send("start", config=config, preparation=preparation, clock=clock, log_level=log_level)
+        self._blob_member = await self._reader.readexactly(len(MEMBER_BYTES))
+
+    async def _import(self, function: bytes) -> Ended | None:
+        assert self._connecting is not None
+        await self._connecting
+        self._send("load", function=function)
+        message, _ = await self._receive()
+        if "ended" in message:
+            return Ended(message["ended"], trace=message["trace"])
+        self._imported.add(function)
+        return None
 
     def _start_watchdog(self, group: int, exit_code: asyncio.Future[int]) -> None:
         quiet = subprocess.DEVNULL
@@ -258,46 +299,79 @@ class ChildProcess:
 
         self._watching = spawn_task(self._loop, watch())
 
-    def use_cluster(self, cluster_id: str) -> None:
-        self._send("use_cluster", cluster_id=cluster_id)
-
     def _send(self, kind: str, **more: Any) -> None:
         if self._writer is not None and not self._writer.is_closing():
             frame = pickle.dumps((kind, more))
             self._writer.write(FRAME.pack(len(frame)) + frame)
 
-    async def run(self, attempt: Attempt, function: bytes) -> Ended:
+    async def _receive(self) -> tuple[dict[str, Any], bytes]:
+        assert self._reader is not None
+        (size,) = FRAME.unpack(await self._reader.readexactly(FRAME.size))
+        head, _, value = (await self._reader.readexactly(size)).replace(self._blob_member, MEMBER_BYTES).partition(b"\n")
+        return orjson.loads(head), value
+
+    async def run(self, attempt: Attempt, function: bytes, pin: ClusterPin) -> Ended:
         """Runs an attempt in the child, and returns when the function finishes or the process dies."""
-        assert self._reader is not None and self._clock is not None
-        clock = self._clock
-        attempt.interrupt = self._interrupt
-        attempt.announce = lambda last_number: self._send("announce", last_number=last_number)
-        self._lease.follow(attempt.key, lambda until: UNTIL.pack_into(clock, 0, until))
+        announced: list[int] = []
+        attempt.announce = announced.append
         try:
-            assignment = {name: value for name, value in attempt.assignment.items() if name != "confirm_start"}
-            inputs = dict(attempt.context.inputs)
-            requests = attempt.context._state.requests
-            assignment["times_out_at"] = attempt.context._state.times_out_at
-            self._send(
-                "run",
-                function=function,
-                assignment=assignment,
-                inputs=inputs,
-                has_free_slot=requests.has_free_slot(),
-                machine_version=requests.machine_version,
-            )
-            if attempt.stop is not None:
-                self._interrupt(attempt.stop)
-            while True:
-                (size,) = FRAME.unpack(await self._reader.readexactly(FRAME.size))
-                head, _, value = (await self._reader.readexactly(size)).replace(self._blob_member, MEMBER_BYTES).partition(b"\n")
-                if (ended := self._take(attempt, orjson.loads(head), value)) is not None:
-                    return ended
+            ended = None if function in self._imported else await self._wait_for_import(attempt, function)
+            if ended is not None:
+                return ended
+            self._hand_over(attempt, function, pin, announced)
+            while ended is None:
+                ended = self._take(attempt, *await self._receive())
+            return ended
         except asyncio.IncompleteReadError, ConnectionError:
             return await self._died(attempt)
         finally:
             attempt.interrupt = attempt.announce = None
             self._lease.follow(attempt.key, None)
+
+    async def _wait_for_import(self, attempt: Attempt, function: bytes) -> Ended | None:
+        """Returns the attempt's outcome if the import fails, or if the attempt times out or is lost first.
+
+        A cancelled attempt goes on waiting, because its function may have to clean up.
+        """
+        given_up: asyncio.Future[Ended | None] = self._loop.create_future()
+
+        def interrupt(stop: Stop | None) -> None:
+            if stop in (Stop.TIMEOUT, Stop.LOST) and not given_up.done():
+                given_up.set_result(None)
+
+        attempt.interrupt = interrupt
+        current = self.importing or Import(function, spawn_task(self._loop, self._import(function)), time.monotonic())
+        self._latest_import = current
+        await asyncio.wait([current.failure, given_up], return_when=asyncio.FIRST_COMPLETED)
+        if given_up.done():
+            self._was_stopped = time.monotonic() - current.started_at > IMPORT_S_MAX
+            return Ended(failure("timeout", _SLOW_IMPORT))
+        return current.failure.result()
+
+    def _hand_over(self, attempt: Attempt, function: bytes, pin: ClusterPin, announced: list[int]) -> None:
+        """Sends the attempt to the child, with the notices that have arrived for it. The function must not start without them."""
+        assert self._clock is not None
+        clock = self._clock
+        state = attempt.context._state
+        is_cancelled = attempt.stop is Stop.CANCEL
+        attempt.interrupt = self._interrupt
+        attempt.announce = lambda last_number: self._send("announce", last_number=last_number)
+        self._lease.follow(attempt.key, lambda until: UNTIL.pack_into(clock, 0, until))
+        assignment = {name: value for name, value in attempt.assignment.items() if name != "confirm_start"}
+        assignment["times_out_at"] = state.times_out_at
+        self._send("use_cluster", cluster_id=pin.cluster_id)
+        self._send(
+            "run",
+            function=function,
+            assignment=assignment,
+            inputs=dict(attempt.context.inputs),
+            has_free_slot=state.requests.has_free_slot(),
+            machine_version=state.requests.machine_version,
+            announced=announced,
+            is_over_budget=state.is_over_budget,
+            is_cancelled=is_cancelled,
+        )
+        self._was_stopped = is_cancelled
 
     def _take(self, attempt: Attempt, message: dict[str, Any], value: bytes) -> Ended | None:
         state = attempt.context._state
@@ -376,6 +450,8 @@ class ChildProcess:
     async def close(self) -> None:
         self.cancel_kill()
         self._kill()
+        if self._latest_import is not None:
+            self._latest_import.failure.cancel()
         if self._writer is not None:
             self._writer.close()
         if self._exit_code is not None:
