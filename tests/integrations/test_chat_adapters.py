@@ -32,6 +32,7 @@ from taskquorum.integrations import anthropic, langchain, openai, openai_agents
 from taskquorum.integrations.chat.files import url_of_content
 from taskquorum.testing import MemorySession, TaskEnvironment
 from tests.integrations.wire_formats import Reply
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.usefixtures("durable_runs")
 
@@ -214,12 +215,6 @@ def test_a_blocked_result_does_not_block_later_turns(chat):
     assert chat.say("Again") == ["Done."]
 
 
-async def naps() -> str:
-    """Waits."""
-    await current().sleep(60)
-    return "rested"
-
-
 def redacting():
     return PIIMiddleware("secret", detector="seen", apply_to_tool_results=True)
 
@@ -227,6 +222,15 @@ def redacting():
 @pytest.mark.parametrize(("other", "options"), [("breaks", {}), ("naps", {"cancel_after": "sleep"})])
 @pytest.mark.parametrize("is_redacted", [False, True])
 def test_a_finished_result_is_remembered_unless_middleware_has_yet_to_see_it(chat, other, options, is_redacted):
+    async def has_looked():
+        return "look" in [step["name"] for step in chat.environment.steps]
+
+    async def naps() -> str:
+        """Waits. The sleep causes the stop, which would interrupt `look` if that were still running."""
+        await eventually(has_looked, True)
+        await current().sleep(60)
+        return "rested"
+
     use_langchain(chat, *([redacting()] if is_redacted else []), tools=[look, breaks, naps])
     assert chat.say("Hi", Reply("", [("look", {}), (other, {})]), **options) == ["output-available", "output-error"]
     for prompt in ("Again", "Once more"):
