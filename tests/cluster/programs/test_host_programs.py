@@ -291,14 +291,14 @@ def job(ctx, data):
 
 
 @pytest.fixture
-def slow_job(site, tmp_path, monkeypatch):
-    """An isolated function. Its process cannot finish importing it until the file `imported` exists."""
+def slow_job(site, tmp_path, monkeypatch, request):
+    """Serves an isolated task function whose import blocks until the test creates the file `imported`."""
     name = f"slow_{os.urandom(4).hex()}"
     (tmp_path / f"{name}.py").write_text(SLOW_IMPORT.format(agent=os.getpid()))
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr("taskquorum.agent.isolation.parent.KILL_AFTER_S", 0.1)
     job = importlib.import_module(name).job
-    site.serve(job, reads_program, isolation="process", slots=1)
+    site.serve(job, reads_program, isolation="process", slots=getattr(request, "param", 1))
     return job
 
 
@@ -325,6 +325,15 @@ def test_a_task_does_not_wait_for_the_import_of_another_function(site, tmp_path,
     assert_failed(site.run(slow_job, "too late", retry=1, run_ms=500), "timeout")
     started_program(tmp_path / "importers")
     assert result_of(site.run(reads_program, {})) == "complete"
+
+
+@pytest.mark.parametrize("slow_job", [2], indirect=True, ids=["two slots"])
+def test_a_task_gets_the_process_that_has_begun_to_import_its_function(site, tmp_path, slow_job):
+    assert_failed(site.run(slow_job, "too late", retry=1, run_ms=500), "timeout")
+    importer = started_program(tmp_path / "importers")
+    site.run(reads_program, {})  # This leaves a second idle process.
+    (tmp_path / "imported").touch()
+    assert result_of(site.run(slow_job, "in time")) == importer
 
 
 def test_a_failed_import_is_tried_again_for_the_next_attempt(site, tmp_path, slow_job):

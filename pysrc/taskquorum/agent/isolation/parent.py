@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import mmap
 import os
@@ -108,21 +109,21 @@ class Processes:
         except BaseException:
             await self._end(child)
             raise
-        if not child.is_alive:
-            await self._end(child)
-        elif child.importing is not None:
-            self._idle.insert(0, child)  # The last idle child is taken first.
-        else:
+        if child.is_alive:
             self._idle.append(child)
+        else:
+            await self._end(child)
         return ended
 
     def _take_idle(self, function: bytes, visible_devices: str | None) -> ChildProcess | None:
-        for child in reversed(self._idle):
-            imports_other = child.importing is not None and child.importing.function != function
-            if child.is_alive and child.visible_devices == visible_devices and not imports_other:
-                self._idle.remove(child)
-                return child
-        return None
+        """Prefers a child that has imported the function, then one that is importing it, then one that is importing nothing."""
+        usable = [child for child in reversed(self._idle) if child.is_alive and child.visible_devices == visible_devices]
+        ready = (child for child in usable if child.importing is None and function in child.imported)
+        loading = (child for child in usable if child.importing is not None and child.importing.function == function)
+        free = (child for child in usable if child.importing is None)
+        if (chosen := next(itertools.chain(ready, loading, free), None)) is not None:
+            self._idle.remove(chosen)
+        return chosen
 
     async def _end_surplus(self) -> None:
         """Ends idle children that have died, and the longest idle ones while there are more children than slots."""
@@ -216,7 +217,7 @@ class ChildProcess:
         self._watching: asyncio.Task[None] | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._latest_import: Import | None = None
-        self._imported: set[bytes] = set()
+        self.imported: set[bytes] = set()
 
     @property
     def is_running(self) -> bool:
@@ -277,7 +278,7 @@ class ChildProcess:
         message, _ = await self._receive()
         if "ended" in message:
             return Ended(message["ended"], trace=message["trace"])
-        self._imported.add(function)
+        self.imported.add(function)
         return None
 
     def _start_watchdog(self, group: int, exit_code: asyncio.Future[int]) -> None:
@@ -315,7 +316,7 @@ class ChildProcess:
         announced: list[int] = []
         attempt.announce = announced.append
         try:
-            ended = None if function in self._imported else await self._wait_for_import(attempt, function)
+            ended = None if function in self.imported else await self._wait_for_import(attempt, function)
             if ended is not None:
                 return ended
             self._hand_over(attempt, function, pin, announced)
