@@ -116,7 +116,7 @@ class _Child:
         self._requests = AgentRequests(self._link, config.id, self._output.emit, keeps_steps=False)
         self._preparation: dict[str, Any] | None = preparation
         self._functions: dict[bytes, Any] = {}
-        """The imported task functions with their defaults, keyed by their pickles."""
+        """Maps the pickled bytes that the agent sends to the imported task function and its `TypeDefaults`."""
         self._executors: dict[tuple[str, bytes], Executor] = {}
         """Executors keyed by task type and pickled function."""
         self._executor: Executor | None = None

@@ -55,7 +55,7 @@ from taskquorum.common.process import watchdog_command
 KILL_AFTER_S = 5.0
 """Seconds that a function gets to clean up after a timeout or a lost lease before its process is killed."""
 IMPORT_S_MAX = 300.0
-"""Seconds after which an import counts as hung, so that the next timeout or lost lease kills its process."""
+"""If an attempt stops waiting for an import that has run for more than this many seconds, the process is killed as hung."""
 FRAME = struct.Struct("!I")
 UNTIL = struct.Struct("d")
 EFFECTS = struct.Struct("2048s")
@@ -187,7 +187,7 @@ class Import(NamedTuple):
 
     function: bytes
     failure: asyncio.Task[Ended | None]
-    """The outcome for an attempt of this function if the import fails, and otherwise None."""
+    """Finishes with None if the import succeeds. Otherwise it finishes with the error to report for the waiting attempt."""
     started_at: float
 
 
@@ -330,9 +330,9 @@ class ChildProcess:
             self._lease.follow(attempt.key, None)
 
     async def _wait_for_import(self, attempt: Attempt, function: bytes) -> Ended | None:
-        """Returns the attempt's outcome if the import fails, or if the attempt times out or is lost first.
+        """Waits until the child has imported the function. Returns None if the attempt can start, and otherwise its failure.
 
-        A cancelled attempt goes on waiting, because its function may have to clean up.
+        A timeout or a lost lease ends the wait. A cancellation does not, because the function may have to clean up.
         """
         given_up: asyncio.Future[Ended | None] = self._loop.create_future()
 

@@ -55,7 +55,9 @@ class Cancellations:
         """The records that would cancel children because of an error, and that wait for `confirm`."""
 
     def confirm(self) -> None:
-        """Cancels the child tasks that the function stopped waiting for because of an error. Call this if the function goes on.
+        """Cancels the child tasks that the function stopped awaiting when an error was raised.
+
+        Call this once the function has handled the error and continues.
 
         If the error fails the attempt instead, as in a `TaskGroup`, they keep running and the next attempt gets their results.
         """
