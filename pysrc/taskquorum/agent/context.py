@@ -13,7 +13,7 @@ import sys
 import threading
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from types import FrameType
@@ -31,6 +31,7 @@ from taskquorum.agent.replay.ledger import Life, Phase
 from taskquorum.agent.replay.records import Kind
 from taskquorum.agent.replay.watching import watched
 from taskquorum.agent.retry import Retry
+from taskquorum.agent.runtime import thread_pools
 from taskquorum.agent.runtime.callers import Reply, await_or_block, call_on, running_loop
 from taskquorum.agent.runtime.interpreter import callers_collections, discards_result
 from taskquorum.agent.runtime.memory_waits import resume_time_us
@@ -1086,6 +1087,8 @@ class Context:
         replay.finish_replay()
         if state.ensure_replay().ledger.ending is not None:
             raise replay.ledger.interruption()
+        if state.hold.reads:
+            await replay.execution.spawn(key_reads.report_all(state))
         await replay.execution.spawn(replay.journal.forget(checkpoint, replay.doubts.notes_to_keep()))
         state.begin_anew(checkpoint)
         replay.begin()
@@ -1232,6 +1235,7 @@ class Context:
         """
         state = self._state
         state.note_use_of_attempt()
+        thread_pools.follow_submits(current)
 
         def remember(found: tuple[Any, int | None]) -> Any:
             value, revision = found
@@ -1310,10 +1314,15 @@ class Context:
 
 
 def _around_write(keys: set[str], is_conditional: bool) -> contextlib.AbstractAsyncContextManager[Mapping[str, str]]:
-    context = current.get()
+    submitter = thread_pools.submitter(current)
+    variables = copy_context() if submitter is None else submitter
+    context = variables.get(current)
     if context is None or not keys:
         return contextlib.nullcontext({})
-    return key_writes.writing(context._state, keys, is_conditional)
+    # Other work in a thread pool may be meant to outlive the task that has submitted it.
+    if submitter is not None and not key_writes.has_read_any(context._state, keys):
+        return contextlib.nullcontext({})
+    return key_writes.writing(context._state, variables, keys, is_conditional)
 
 
 client_state.WRITE_HOOKS.append(_around_write)

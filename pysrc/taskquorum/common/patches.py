@@ -20,7 +20,7 @@ class Patch(Enum):
     # The hooks that `NO_HOOKS_VARIABLE` turns off, in integrations/models.
     HTTPX = ("send",)  # http_hook.py
     OTHER_HTTP_CLIENTS = ("_request", "putrequest")  # requests.py
-    THREAD_POOLS = ("submit",)  # thread_pools.py
+    THREAD_POOLS = ("submit",)  # agent/runtime/thread_pools.py, which `ctx.read` uses too
 
     # Each of these belongs to one feature.
     GEMINI = ("_use_aiohttp",)  # integrations/models/recording.py

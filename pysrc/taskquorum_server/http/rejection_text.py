@@ -23,6 +23,10 @@ REASONS: dict[str, str] = {
         "the key {0!r} was not written, because the key {1!r} has changed since the task or its ancestor read it. End the "
         "attempt with any failure, and the cluster resolves the conflict."
     ),
+    "overtaken_write": (
+        "the key {0!r} was not written, because another branch or step of the task has written it since this code read it. "
+        "Hold an asyncio.Lock from the read to the write, or update the key with client.transaction."
+    ),
     "graph_not_alone": "an awaited graph needs a request of its own, with one parent that has a join.",
     "no_graph_to_continue": "the step has no earlier graph that could continue.",
     "session_busy": "the session's turn {0} is unfinished. Wait for it or cancel it, and then send the request again.",

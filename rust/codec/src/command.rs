@@ -306,7 +306,10 @@ impl Body {
             return;
         }
         match self {
-            Self::Txn(txn) => (txn.sender, txn.sender_epoch, txn.sender_step) = (Vec::new(), 0, 0),
+            Self::Txn(txn) => {
+                (txn.sender, txn.sender_epoch, txn.sender_step) = (Vec::new(), 0, 0);
+                txn.overtaken_keys.clear();
+            }
             Self::FireSchedule(fire) => fire.dropped = 0,
             _ => {}
         }

@@ -29,6 +29,7 @@ from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.runtime.callers import Reply, call_on, running_loop
+from taskquorum.agent.steps.key_turns import KeyTurns
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.lease import Key, Lease
 from taskquorum.common.offloading import BlobAccess
@@ -89,7 +90,7 @@ class KeyReads:
         self.settled_replays = 0
         """Number of settled reads that the run has replayed."""
         self.has_forgotten = False
-        """True once the run has called `forget_steps`, which makes the cluster forget the reads too."""
+        """True once the run has called `forget_steps`, after which the cluster no longer watches the earlier reads."""
 
     def clear(self) -> None:
         self.has_forgotten = True
@@ -161,6 +162,7 @@ class AttemptState:
     locals: _OnFirstUse[dict[Any, Any]] = _OnFirstUse(dict)
 
     key_reads = _OnFirstUse(KeyReads)
+    key_turns = _OnFirstUse(KeyTurns)
     costs = _OnFirstUse(Costs)
     _emitter: Emitter | None = None
     _stopping: threading.Event | None = None

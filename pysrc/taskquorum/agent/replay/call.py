@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from hashlib import blake2b
-from itertools import compress
+from itertools import compress, count
 from typing import Any, Final, Literal, NamedTuple, cast
 
 from taskquorum.agent.replay.history import Entry, Group, StepId
@@ -32,6 +32,8 @@ DRAWN_VALUES: Final = (NOW, "ctx.uuid", "ctx.random")
 THREAD: Final = "thread"
 """The branch name shared by all calls from threads and event loops that the task function has started itself."""
 _ON_LOOP: Final = Caller()
+next_tick: Final = count().__next__
+"""Returns a number that is higher than all earlier ones. Thread-safe."""
 
 
 class _Empty(dict[str, Any]):
@@ -249,6 +251,8 @@ class DurableCall:
     called_after: int = 0
     sequence: int = 0
     """A counter value that orders the calls, outcomes and cancellations of one attempt."""
+    tick: int = field(default_factory=next_tick)
+    """When the call was made."""
     # The factory is `dict` because it is faster than calling `Notes`, and gives the same value.
     extra_notes: Notes = field(default_factory=dict)  # type: ignore[assignment]
     follows_error: bool = False

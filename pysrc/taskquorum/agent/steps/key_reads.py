@@ -44,6 +44,8 @@ def read(state: AttemptState, key: str) -> Future[Any]:
     step = state.step
     replay = state.replay
     reads = state.key_reads
+    if state.requests.machine_version >= SAFE_DEFAULTS_VERSION:
+        state.key_turns.begin_read(key, step)
     place = blake2b(ascii((key, step and step.id, state.checkpoints.digest())).encode(), digest_size=8).hexdigest()
     # A step that is retried repeats its reads, like one in a new attempt.
     run = place, step.extra_notes.get("retries", 0) if step else 0
@@ -103,6 +105,16 @@ def after_recording[T](state: AttemptState, add_children: Callable[[], Future[T]
     if not state.hold.reads or state.ensure_replay().mode.is_local:
         return add_children()
     return state.requests.start(record_and_add())
+
+
+async def report_all(state: AttemptState) -> None:
+    """Tells the cluster of every read, so that it can check later writes to those keys after `forget_steps`."""
+    replay = state.ensure_replay()
+    tracked = {key: read["revision"] for key, read in replay.history.tracked_reads.items()}
+    unreported = [key for key, revision in state.hold.reads.copy().items() if tracked.get(key) != revision]
+    # The cluster still knows the reads from before an earlier `forget_steps`, and those are no longer unsaved.
+    if (keys := state.key_reads.unsaved.keys() & unreported) and not replay.mode.is_local:
+        await record(state, keys, None)
 
 
 async def record(state: AttemptState, keys: Collection[str], writer: StepId | None) -> None:

@@ -9,30 +9,36 @@ from __future__ import annotations
 import contextlib
 import zlib
 from collections.abc import AsyncIterator, Mapping
+from contextvars import Context
 from typing import TYPE_CHECKING
+from urllib.parse import quote
 
 from taskquorum.agent.exceptions import LeaseLost, TaskFailed
 from taskquorum.agent.replay.call import DurableCall
 from taskquorum.agent.runtime.callers import await_from
 from taskquorum.agent.steps import key_reads
 from taskquorum.client.mistakes import blocked_loop
-from taskquorum.common.protocol import ATTEMPT_HEADER, SETTLE_HEADER, WRITER_HEADER
+from taskquorum.common.protocol import ATTEMPT_HEADER, OVERTAKEN_HEADER, SETTLE_HEADER, WRITER_HEADER
 from taskquorum.errors import ConflictError, StaleEpochError
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
 
 
+def has_read_any(state: AttemptState, keys: set[str]) -> bool:
+    return any(key in state.hold.reads or key in state.key_reads.settled for key in keys)
+
+
 @contextlib.asynccontextmanager
-async def writing(state: AttemptState, keys: set[str], is_conditional: bool) -> AsyncIterator[Mapping[str, str]]:
-    """Encloses a task's write to these keys, on any event loop. Yields the headers of the request."""
+async def writing(state: AttemptState, caller: Context, keys: set[str], is_conditional: bool) -> AsyncIterator[Mapping[str, str]]:
+    """Encloses a write by the task's code in the context `caller`, on any event loop. Yields the request's headers."""
     if state.replay is not None and state.replay.mode.is_local:
         yield {}
         return
-    step = state.step
+    step = caller.run(lambda: state.step)
     task_id, epoch = state.key
     headers = {ATTEMPT_HEADER: f"{task_id}:{epoch}:{_number_of(step)}"}
-    has_read = any(key in state.hold.reads or key in state.key_reads.settled for key in keys)
+    has_read = has_read_any(state, keys)
     is_blocking = blocked_loop.get() is state.requests.loop
     if has_read and is_blocking:
         message = "an async function cannot write a key that it has read with the synchronous Client. Use AsyncClient."
@@ -45,7 +51,8 @@ async def writing(state: AttemptState, keys: set[str], is_conditional: bool) -> 
         # A rerun for one of the reads would repeat this update, which the cluster prevents only if it knows them.
         await await_from(state.requests.loop, key_reads.record(state, state.hold.reads.copy(), None))
     try:
-        yield headers
+        with state.key_turns.writing(keys, step, caller) as overtaken:
+            yield headers | {OVERTAKEN_HEADER: ",".join(map(quote, overtaken))} if overtaken else headers
     except StaleEpochError as error:
         if "index" in error.extra:  # One of the transaction's operations names an attempt itself.
             raise

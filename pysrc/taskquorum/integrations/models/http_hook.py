@@ -16,7 +16,9 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, 
 from typing import Any, Final, Protocol
 
 from taskquorum import Context
+from taskquorum.agent.context import current
 from taskquorum.agent.for_adapters import running_loop
+from taskquorum.agent.runtime.thread_pools import follow_submits, submitter
 from taskquorum.common.patches import Patch
 from taskquorum.integrations.models.apis import api_of
 from taskquorum.integrations.models.endpoints import Json
@@ -24,7 +26,6 @@ from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.fair_reads import FREE_PIECES, fair_reads
 from taskquorum.integrations.models.text_batches import TextBatches, can_batch
 from taskquorum.integrations.models.text_deltas import Chunk
-from taskquorum.integrations.models.thread_pools import follow_submits, submitter
 
 Handling = Generator[tuple[Any, bool], Any, Any]
 """Each yielded request comes with a flag, which is true if the whole response is needed even for a streaming caller."""
@@ -44,7 +45,7 @@ is_sending: Final = contextvars.ContextVar("taskquorum_hooked_request", default=
 @functools.cache
 def install(handler_for: Callable[[Any], Handling | Recorder | None]) -> None:
     """Wraps the clients' public `send` method. A request for which `handler_for` returns None is sent as usual."""
-    follow_submits()
+    follow_submits(current)
     for name in ("httpx", "httpx2"):
         with contextlib.suppress(ImportError):
             _wrap(importlib.import_module(name), handler_for)
@@ -56,7 +57,7 @@ def _wrap(library: Any, handler_for: Callable[[Any], Handling | Recorder | None]
 
     @functools.wraps(send)
     def blocking(self: Any, request: Any, **options: Any) -> Any:
-        if (variables := submitter()) is not None and api_of(request.url.path):
+        if (variables := submitter(current)) is not None and api_of(request.url.path):
             return variables.run(blocking, self, request, **options)
         if (handling := handler_for(request)) is None:
             return send(self, request, **options)
@@ -77,7 +78,7 @@ def _wrap(library: Any, handler_for: Callable[[Any], Handling | Recorder | None]
 
     @functools.wraps(send_async)
     async def awaiting(self: Any, request: Any, **options: Any) -> Any:
-        if (variables := submitter()) is not None and api_of(request.url.path):
+        if (variables := submitter(current)) is not None and api_of(request.url.path):
             return await asyncio.create_task(awaiting(self, request, **options), context=variables)
         if (handling := handler_for(request)) is None:
             return await send_async(self, request, **options)

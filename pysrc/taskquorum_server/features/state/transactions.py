@@ -10,11 +10,12 @@ import re
 from collections.abc import Callable, Collection, Sequence
 from functools import cache, partial
 from typing import Any, Final, NamedTuple
+from urllib.parse import unquote
 
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
-from taskquorum.common.protocol import ATTEMPT_HEADER, SETTLE_HEADER, STATUSES, WRITER_HEADER
+from taskquorum.common.protocol import ATTEMPT_HEADER, OVERTAKEN_HEADER, SETTLE_HEADER, STATUSES, WRITER_HEADER
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.backlog.room import Room
@@ -251,6 +252,8 @@ def _transact(
         command.settles_reads = call.request.headers.get(SETTLE_HEADER.lower()) == "true"
     if attempt := call.request.headers.get(ATTEMPT_HEADER.lower()):
         command.sender, command.sender_epoch, command.sender_step = _attempt(attempt)
+    if overtaken := call.request.headers.get(OVERTAKEN_HEADER.lower()):
+        command.overtaken_keys = [unquote(key) for key in overtaken.split(",")]
     hashed = [step.hashed for steps in sides.values() for step in steps if step.hashed is not None]
     if key := idempotency_key(call):
         command.idempotency_key = key

@@ -594,6 +594,7 @@ class Txn(Command):
     sender: str = ""
     sender_epoch: int = 0
     sender_step: int = 0
+    overtaken_keys: Sequence[str] = []
 
 
 class StepId(Part):

@@ -42,6 +42,9 @@ pub struct Txn {
     /// A checksum of the id of the step that sends the transaction, or 0 outside a step.
     #[prost(uint32, tag = "11")]
     pub sender_step: u32,
+    /// The keys that another branch of the sender has written since the sending branch read them.
+    #[prost(string, repeated, tag = "12")]
+    pub overtaken_keys: Vec<String>,
 }
 
 /// A condition that compares a field of a key, task, lock or budget with a value.

@@ -238,6 +238,10 @@ pub struct Steps {
     /// The latest write that was refused because of a stale read. Added in machine version 15.
     #[prost(message, optional, boxed, tag = "31")]
     pub refused_write: Option<Box<RefusedWrite>>,
+    /// The reads from before `ForgetSteps`, newest first. They cannot become stale, but their values may live on in the checkpoint,
+    /// so a write to such a key is still checked. Added in machine version 15.
+    #[prost(message, repeated, tag = "32")]
+    pub forgotten_reads: Vec<TrackedRead>,
 }
 
 #[derive(Clone, PartialEq, Message)]

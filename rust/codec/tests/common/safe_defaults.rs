@@ -14,7 +14,7 @@ pub fn expansion_with_doubts() -> Body {
 }
 
 pub fn write_of_attempt() -> Body {
-    Body::Txn(Txn { sender: id(1), sender_epoch: 2, sender_step: 3, ..Txn::default() })
+    Body::Txn(Txn { sender: id(1), sender_epoch: 2, sender_step: 3, overtaken_keys: vec![text("k")], ..Txn::default() })
 }
 
 fn task_with_checked_writes() -> TaskRow {
@@ -22,6 +22,7 @@ fn task_with_checked_writes() -> TaskRow {
         reads: vec![TrackedRead { is_written_below: true, ..TrackedRead::default() }],
         own_writes: vec![OwnWrites { idempotency_key: text("once"), origin: id(1), ..OwnWrites::default() }],
         refused_write: Some(RefusedWrite { key: text("k"), epoch: 2 }.into()),
+        forgotten_reads: vec![TrackedRead::default()],
         ..Steps::default()
     };
     TaskRow { steps: Some(steps.into()), ..TaskRow::default() }

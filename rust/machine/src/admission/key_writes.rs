@@ -14,7 +14,7 @@ use crate::admission::hold_index::Tenures;
 use crate::admission::read_conflicts::{StaleReads, verdict};
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::READS_MAX;
-use crate::steps::key_reads::{open_reads, tracked_read};
+use crate::steps::key_reads::{forgotten_read, open_reads, tracked_read};
 use crate::tasks::task::status_of;
 
 /// The last operation of a transaction on one key.
@@ -49,7 +49,7 @@ fn writes_of<'c>(command: &Txn, operations: &'c [TxnOperation], tenant: &str) ->
 }
 
 fn has_read(row: &TaskRow, key: &str) -> bool {
-    tracked_read(row, key).is_some() || row.checkpoint_reads.iter().any(|read| read.key == key)
+    tracked_read(row, key).or(forgotten_read(row, key)).is_some() || row.checkpoint_reads.iter().any(|read| read.key == key)
 }
 
 fn own_writes<'r>(row: &'r TaskRow, key: &str) -> Option<&'r OwnWrites> {
@@ -85,6 +85,9 @@ impl ApplyContext<'_> {
         }
         let line = if is_held { self.readers_in_line(id)? } else { Vec::new() };
         for (key, write) in writes {
+            if is_held && self.is_overtaken(id, command, key, write)? {
+                return Ok(Some(Outcome::refused_for(Refusal::StaleRead, "", "overtaken_write", &[key])));
+            }
             if !self.is_update(&line, key, write)? {
                 continue;
             }
@@ -99,6 +102,12 @@ impl ApplyContext<'_> {
         Ok(None)
     }
 
+    /// Returns whether the write would erase that of another branch of the task, and the task's policy does not accept that.
+    fn is_overtaken(&mut self, id: TaskId, command: &Txn, key: &String, write: Write) -> ApplyResult<bool> {
+        let erases_other = !write.has_own_condition && command.overtaken_keys.contains(key);
+        Ok(erases_other && verdict(self.rule_for(id, ConflictKind::State, &format!("state/{key}"))?).is_some())
+    }
+
     fn sender_of(&self, command: &Txn) -> Option<TaskId> {
         let names_attempt = !command.sender.is_empty() && self.state.checks_writes();
         TaskId::from_slice(if names_attempt { &command.sender } else { &command.writer }).ok()
@@ -106,7 +115,8 @@ impl ApplyContext<'_> {
 
     /// Returns the task and those of its ancestors that have read a key, topmost first.
     fn readers_in_line(&mut self, id: TaskId) -> ApplyResult<Vec<TaskId>> {
-        let has_reads = |row: &TaskRow| row.steps.as_ref().is_some_and(|steps| !steps.reads.is_empty());
+        let has_reads =
+            |row: &TaskRow| row.steps.as_ref().is_some_and(|steps| !steps.reads.is_empty() || !steps.forgotten_reads.is_empty());
         let is_reader = |above: &TaskId| self.machine.row(*above).is_some_and(|row| has_reads(&row) && !is_stopping(&row));
         let mut line: Vec<TaskId> = std::iter::once(id).chain(self.ancestors(id).filter(is_reader)).collect();
         line.reverse();
@@ -157,7 +167,8 @@ impl ApplyContext<'_> {
     fn conflict_without_new_read(&mut self, id: TaskId, reader: TaskId, key: &str) -> ApplyResult<Option<WriteConflict>> {
         let (row, state) = self.task_and_state(reader)?;
         let is_unchecked = |read: &&TrackedRead| !read.is_open() || read.is_written_below || has_returned(row);
-        let Some(read) = tracked_read(row, key).filter(is_unchecked) else { return Ok(None) };
+        let forgotten = forgotten_read(row, key);
+        let Some(read) = tracked_read(row, key).filter(is_unchecked).or(forgotten) else { return Ok(None) };
         let current_revision = state.key_revision_before(&row.tenant, key)?;
         let latest = own_writes(row, key);
         let unbroken = latest.filter(|own| own.after == current_revision);
@@ -169,9 +180,8 @@ impl ApplyContext<'_> {
         if is_read_current || is_unchanged {
             return Ok(None);
         }
-        let is_in_kept_checkpoint = !read.is_open() && read.settled_number == 0 && read.written_number == 0;
         let has_returned = has_returned(row);
-        let is_final = has_returned || is_in_kept_checkpoint || (reader == id && read.is_written_below);
+        let is_final = has_returned || forgotten.is_some() || (reader == id && read.is_written_below);
         let first = KeyRead { key: key.to_owned(), revision: latest.map_or(read.revision, |own| own.after) };
         let stale = StaleReads::after_update(first, current_revision);
         let is_rejected = self.rejects_stale(reader, &stale)?;
@@ -183,7 +193,7 @@ impl ApplyContext<'_> {
     fn outcome_of_same_write(&mut self, line: &[TaskId], key: &str, command: &Txn) -> ApplyResult<Option<Outcome>> {
         let Some(reader) = self.reader_of(line, key)? else { return Ok(None) };
         let (row, state) = self.task_and_state(reader)?;
-        let has_read_since = tracked_read(row, key).is_none_or(|read| read.is_open());
+        let has_read_since = forgotten_read(row, key).is_none() && tracked_read(row, key).is_none_or(|read| read.is_open());
         match own_writes(row, key).filter(|own| !has_read_since && own.origin == origin_of(command)) {
             Some(own) => state.outcome_of_request(&row.tenant, &own.idempotency_key, &command.body_hash),
             None => Ok(None),

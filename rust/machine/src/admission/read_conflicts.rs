@@ -184,10 +184,7 @@ impl ApplyContext<'_> {
             _ if verdict(rule) == Some(Loser::Cancel) => self.cancel_now(id, "stale_read")?,
             (Restart::AfterWrite(Some(error)), _) | (_, Some(error)) => self.fail_in_any_status(id, error)?,
             (Restart::AfterWrite(None), None) if is_endless => self.fail_in_any_status(id, endless_refusals(key))?,
-            (Restart::AfterWrite(None), None) => {
-                self.note_read_in_kept_checkpoint(id, &stale.first)?;
-                self.rerun_after_stale_read(id, key)?;
-            }
+            (Restart::AfterWrite(None), None) => self.rerun_after_stale_read(id, key)?,
             (Restart::AfterAnswer, None) if status.held() => self.requeue_with_claims(id, 0)?,
             (Restart::AfterAnswer, None) => {}
         }
@@ -453,7 +450,7 @@ fn endless_refusals(key: &str) -> TaskError {
     let message = format!(
         "The task has run again {REFUSED_WRITES_MAX} times, because the key \"{key:.100}\" kept changing before its write. Give the \
          tasks that update it writes=[\"state/{key:.100}\"], or use a transaction. Check that the task does not change the key itself, \
-         in a thread without its context or through a task that it submits."
+         from a thread or process that it starts, or through a task that it submits."
     );
     TaskError { code: "stale_read".into(), message, retryable: false }
 }

@@ -130,6 +130,7 @@ impl ApplyContext<'_> {
             version: steps.version.clone(),
             own_writes: steps.own_writes.clone(),
             reads: steps.reads.clone(),
+            forgotten_reads: steps.forgotten_reads.clone(),
             ..Steps::default()
         };
         for index in self.all_steps(original_id)? {

@@ -4,6 +4,8 @@
 //! a conflict over a later read does not undo the steps that made the update (invariants.md: settled-read-stays). Before machine
 //! version 15, only a task that excluded other writers could settle a read.
 
+use std::collections::BTreeSet;
+
 use codec::TaskId;
 use codec::command::KeyRead;
 use codec::row::{LockRow, ReadState, Steps, TaskRow, TrackedRead};
@@ -22,6 +24,12 @@ pub(crate) fn open_reads(row: &TaskRow) -> Vec<KeyRead> {
 
 pub(crate) fn tracked_read<'r>(row: &'r TaskRow, key: &str) -> Option<&'r TrackedRead> {
     row.steps.as_ref()?.reads.iter().find(|read| read.key == key)
+}
+
+/// Returns the task's read of the key from before `ForgetSteps`, unless it has read the key again since.
+pub(crate) fn forgotten_read<'r>(row: &'r TaskRow, key: &str) -> Option<&'r TrackedRead> {
+    let forgotten = row.steps.as_ref()?.forgotten_reads.iter().find(|read| read.key == key);
+    forgotten.filter(|_| tracked_read(row, key).is_none())
 }
 
 /// Returns whether a descendant has overwritten this read. The agent can report it again before it learns that.
@@ -53,10 +61,12 @@ fn track(steps: &mut Steps, read: &KeyRead) {
     let from_number = steps.last_number + 1;
     let Some(known) = steps.reads.iter_mut().find(|known| known.key == read.key) else {
         if steps.reads.len() < READS_MAX {
+            let forgotten = steps.forgotten_reads.iter().find(|old| old.key == read.key && old.revision == read.revision);
             steps.reads.push(TrackedRead {
                 key: read.key.clone(),
                 revision: read.revision,
                 from_number,
+                is_written_below: forgotten.is_some_and(|old| old.is_written_below),
                 ..TrackedRead::default()
             });
         }
@@ -143,21 +153,38 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Remembers a stale read that a rollback has undone, but whose value may live on in the checkpoint of `ForgetSteps`. The task
-    /// then cannot write the key unless it reads it again.
-    pub(crate) fn note_read_in_kept_checkpoint(&mut self, id: TaskId, stale: &KeyRead) -> ApplyResult {
-        let row = self.task(id)?;
-        if row.has_forgotten_steps && tracked_read(row, &stale.key).is_none() {
-            let state = ReadState::Closed as i32;
-            let steps = self.steps_of(id)?;
-            steps.own_writes.retain(|own| own.key != stale.key);
-            steps.reads.push(TrackedRead { key: stale.key.clone(), revision: stale.revision, state, ..TrackedRead::default() });
+    /// Remembers the reads that `ForgetSteps` is about to delete, in place of the oldest ones if there are too many.
+    pub(super) fn note_forgotten_reads(&mut self, id: TaskId) -> ApplyResult {
+        if !self.state.checks_writes() {
+            return Ok(());
         }
+        let in_checkpoint = self.task(id)?.checkpoint_reads.clone();
+        let steps = self.steps_of(id)?;
+        let in_steps = steps.reads.iter().map(|read| (&read.key, read.revision, read.is_written_below));
+        let older = steps.forgotten_reads.iter().map(|read| (&read.key, read.revision, read.is_written_below));
+        let mut seen = BTreeSet::new();
+        steps.forgotten_reads = in_steps
+            .chain(in_checkpoint.iter().map(|read| (&read.key, read.revision, false)))
+            .chain(older)
+            .filter(|(key, ..)| seen.insert(*key))
+            .take(READS_MAX)
+            .map(|(key, revision, is_written_below)| TrackedRead {
+                key: key.clone(),
+                revision,
+                is_written_below,
+                ..TrackedRead::default()
+            })
+            .collect();
+        // The ids of steps start over, so a later write with the same id is no repetition.
+        steps.own_writes.iter_mut().for_each(|own| own.origin.clear());
         Ok(())
     }
 
     /// Records that a descendant of the task has overwritten this revision of a key.
     pub(crate) fn note_write_below(&mut self, id: TaskId, old: &KeyRead) -> ApplyResult {
+        for read in self.steps_of(id)?.forgotten_reads.iter_mut().filter(|read| read.key == old.key) {
+            read.is_written_below = true;
+        }
         let Some(read) = tracked_read(self.task(id)?, &old.key) else { return Ok(()) };
         let is_accepted_as_stale = read.state() != ReadState::Overwritten && read.is_open() && read.revision != old.revision;
         if read.is_written_below || is_accepted_as_stale {

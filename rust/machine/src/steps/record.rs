@@ -358,6 +358,7 @@ impl ApplyContext<'_> {
             let detail = "the steps cannot be forgotten while a question is open: await or cancel it first";
             return self.refuse_task(id, Refusal::WrongState, detail);
         }
+        self.note_forgotten_reads(id)?;
         self.delete_steps(id)?;
         forget_hand_backs(self.task(id)?);
         self.state.set_value(key::value(id, ValueKind::Notes, 0), None)?;

@@ -239,7 +239,10 @@ impl ApplyContext<'_> {
         let (row, state) = self.task_and_state(id)?;
         if state.keeps_constraints() {
             (row.has_old_inputs, row.has_forgotten_steps, row.restart_revision) = (false, false, state.revision);
-            row.steps.iter_mut().for_each(|steps| steps.needs.clear());
+            if let Some(steps) = &mut row.steps {
+                steps.needs.clear();
+                steps.forgotten_reads.clear();
+            }
             end_function(row);
         }
         Ok(())

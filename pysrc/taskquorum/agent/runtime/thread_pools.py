@@ -8,21 +8,23 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
-from taskquorum import current_or_none
-from taskquorum.common.patches import Patch
+from taskquorum.common.patches import Patch, has_http_hooks
 
 _submitter: Final[contextvars.ContextVar[contextvars.Context | None]] = contextvars.ContextVar(
     "taskquorum_submitter", default=None
 )
 
 
-def follow_submits() -> None:
-    """Wraps the public `submit` method. The submitted function itself still runs outside the task."""
+@functools.cache
+def follow_submits(current: contextvars.ContextVar[Any]) -> None:
+    """Wraps the public `submit` method. The submitted function itself still runs outside the task, which `current` holds."""
+    if not has_http_hooks():
+        return
     plain: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
 
     @functools.wraps(plain)
     def submit(self: ThreadPoolExecutor, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Future[Any]:
-        variables = _submitter.get() if current_or_none() is None else contextvars.copy_context()
+        variables = _submitter.get() if current.get() is None else contextvars.copy_context()
         if variables is None or type(self).__name__ == "InterpreterPoolExecutor":  # That pool pickles its functions.
             return plain(self, function, *arguments, **keywords)
         return plain(self, _run, variables, functools.partial(function, *arguments, **keywords))
@@ -38,6 +40,6 @@ def _run(variables: contextvars.Context, function: Callable[[], Any]) -> Any:
         _submitter.reset(token)
 
 
-def submitter() -> contextvars.Context | None:
+def submitter(current: contextvars.ContextVar[Any]) -> contextvars.Context | None:
     """Returns a copy of the context of the task that has submitted the current work, unless the caller is in a task itself."""
-    return None if (variables := _submitter.get()) is None or current_or_none() is not None else variables.copy()
+    return None if (variables := _submitter.get()) is None or current.get() is not None else variables.copy()
