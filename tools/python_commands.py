@@ -29,7 +29,8 @@ REQUIRED: Final = {
     f"{ATTEMPT} code message": "Fail", f"{ATTEMPT} generation steps": "RecordSteps", f"{ATTEMPT} generation id": "BeginStep",
     f"{ATTEMPT} generation steps tasks": "CallTasks", f"{ATTEMPT} generation checkpoint": "ForgetSteps",
     "task_id": "Cancel DeleteTask Reschedule Retry", "task_id round": "Bid", "task_id epoch value": "GiveInput",
-    "task_id epoch decision": "AccountMemory",
+    "task_id epoch decision": "AccountMemory", f"{ATTEMPT} generation step size first tasks": "CallMap",
+    "task_id round room": "AdvanceMap",
     "task_id deadline_wall_us": "OfferDeadline", "task_id name value": "SignalTask", "task_id fork_id from_step": "Fork",
     "tenant id": (
         "DeleteConversation UpdateConversation RenewLease RevokeLease ResetBudget AnswerBudget DeleteBudget PutQuota DeleteQuota"

@@ -972,6 +972,8 @@ class StepShown(TypedDict):
     arrived_cluster_us: NotRequired[int]
     until_cluster_us: NotRequired[int]
     child_id: NotRequired[str]
+    map_size: NotRequired[int]
+    has_links: NotRequired[bool]
     cost: NotRequired[dict[str, int]]
     read_revisions: NotRequired[dict[str, int]]
     kind: NotRequired[Literal["child", "effect", "question", "signal", "sleep", "step"]]

@@ -382,6 +382,12 @@ class StateReader:
         """
     def task_result(self, task_id: bytes) -> tuple[int, int, bytes | None]:
         """Returns (revision, status or −1 for an unknown task, result JSON or None)."""
+    def result_part(self, root_id: bytes, task_id: bytes, first: int) -> tuple[int, bytes | None]:
+        """Returns (revision, a part of the result of `task_id`, or None unless it has completed and is in the tree of `root_id`)."""
+    def map_results(self, task_id: bytes, step: tuple[str, str, int], marks: bytes) -> tuple[int, bytes | None]:
+        """Returns (revision, JSON {results, others}, or None if the step is not a map)."""
+    def unstarted_maps(self) -> list[tuple[str, int, int, int]]:
+        """Returns the parent, the round, the live children and the items without a child of each map that has such items."""
     def unsettled(self, task_ids: bytes, bytes_max: int) -> tuple[int, tuple[int, bytes, int]]:
         """Checks how many tasks in `task_ids` (concatenated 16-byte ids) must still be waited for.
 

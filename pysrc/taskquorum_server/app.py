@@ -133,7 +133,7 @@ class App:
             handler(call)
             return
         reference = call.checked = tenancy.Reference(route.subject, call.params["id"])
-        input_of = call.request.headers.get(INPUT_HEADER) if route.name == "get_task_result" else None
+        input_of = call.request.headers.get(INPUT_HEADER) if route.name == "get_task_result" else call.query.get("input_of")
         tenancy.authorize_object(call, reference, lambda: handler(call), local=call.is_local, input_of=input_of)
 
     def _take_body(self, route: Route, request: Request) -> None:

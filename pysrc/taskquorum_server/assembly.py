@@ -17,6 +17,7 @@ from taskquorum_server.app import App
 from taskquorum_server.auth.authenticator import FRESH_S, AccessControl
 from taskquorum_server.auth.tenancy import Tenancy
 from taskquorum_server.backlog import capacity as backlog_capacity
+from taskquorum_server.backlog import map_windows
 from taskquorum_server.backlog.room import Room
 from taskquorum_server.backlog.waiting_parents import LOOK_S
 from taskquorum_server.features.agents.heartbeats import CONNECTED_S, Heartbeats
@@ -153,6 +154,7 @@ class Assembly:
             (CHECK_S, alerts.check),
             (backlog_capacity.CHECK_S, capacity.check),
             (LOOK_S, room.waiting.check),
+            (map_windows.LOOK_S, map_windows.MapWindows(node, loop, room, disk).check),
             (RENEWAL_CHECK_S, Renewals(node, loop).check),
             (CONNECTED_S, heartbeats.report_connected),
         ]

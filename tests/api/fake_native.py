@@ -296,6 +296,16 @@ class FakeNative:
     def includes_revision(self, revision: int) -> bool:
         return revision <= 9
 
+    def result_part(self, root_id: bytes, task_id: bytes, first: int) -> tuple[int, bytes | None]:
+        _, _, result = self.task_result(task_id)
+        return 9, None if result is None else b'{"result":%b}' % result
+
+    def map_results(self, task_id: bytes, step: tuple[str, str, int], marks: bytes) -> tuple[int, bytes | None]:
+        return 9, None
+
+    def unstarted_maps(self) -> list[tuple[str, int, int, int]]:
+        return []
+
     def memory_admissions(self) -> bytes:
         return b"[]"
 

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
+from taskquorum.common.reduce_trees import FAN_IN
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server.features.tasks import normalize
-from taskquorum_server.features.tasks.decompose import FAN_IN, makespan_ms, part_count
+from taskquorum_server.features.tasks.decompose import makespan_ms, part_count
 from taskquorum_server.features.tasks.schema import TaskSubmit
 from taskquorum_server.node.commands import encode
 

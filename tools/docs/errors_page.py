@@ -452,7 +452,8 @@ TASK_ERRORS: Final = {
     "blocking_write": (
         "no",
         "An async function has written a key that it had read with the synchronous `Client`, which blocks the agent. Use "
-        "`AsyncClient`, or make the step a plain function.",
+        "`AsyncClient`, or make the step a plain function. Await a thread pool that writes such a key, instead of "
+        "blocking on it.",
     ),
     "process_died": (
         "yes",
@@ -538,9 +539,24 @@ TASK_ERRORS: Final = {
         "An asyncio timeout or a step's `timeout` encloses a wait, and would start again after it. Use "
         "[`ctx.timeout`](../guides/waiting.md#time-limits), and retry the task.",
     ),
+    "history_incomplete": (
+        "no",
+        "A test replays a history with a [long `ctx.gather`](../guides/waiting.md#long-lists), whose results no history has.",
+    ),
+    "items_failed": ("no", "Only the step of a long `ctx.gather` has this code. The function gets its children's own errors."),
+    "result_deleted": (
+        "no",
+        "Retention has deleted children of a [long `ctx.gather`](../guides/waiting.md#long-lists). Retry the task from that "
+        "step.",
+    ),
+    "results_too_large": (
+        "no",
+        "The results of the task's children or dependencies do not fit into its agent's memory. They are kept, so retry the task "
+        "on an agent with more memory.",
+    ),
     "too_many_steps": (
         "no",
-        "The task has reached 10,000 steps or 64 MiB of step records. [Discard old "
+        "The task has reached 10,000 steps or 64 MiB of step records, or a `ctx.gather` would pass a limit. [Discard old "
         "steps](../guides/waiting.md#loops-without-end), or move work into child tasks.",
     ),
     "unknown_quota": (

@@ -1256,6 +1256,10 @@ export interface components {
             arrived_cluster_us?: number;
             until_cluster_us?: number;
             child_id?: string;
+            /** @description The number of children, if the step stands for a long list of them. Their results are not part of the step. */
+            map_size?: number;
+            /** @description True if links replace parts of the child's result, which must then be read in parts. */
+            has_links?: boolean;
             cost?: {
                 [key: string]: number;
             };

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import itertools
 import math
 import numbers
 import os
@@ -37,7 +38,8 @@ from taskquorum.agent.runtime.interpreter import callers_collections, discards_r
 from taskquorum.agent.runtime.memory_waits import resume_time_us
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.step_inputs.request_digests import bookkeeping
-from taskquorum.agent.steps import children, entries, key_reads, key_writes, task_types
+from taskquorum.agent.steps import children, entries, key_reads, key_writes, map_results, maps, task_types
+from taskquorum.agent.steps.map_list import MapList
 from taskquorum.agent.steps.open_step import OpenStep
 from taskquorum.agent.steps.session import Session
 from taskquorum.agent.steps.state_log import StateLog, open_log
@@ -51,7 +53,7 @@ from taskquorum.common.lease import Key as AttemptKey
 from taskquorum.common.lease import Lease, lease_clock
 from taskquorum.common.money import DEFAULT_CURRENCY, parse_amounts
 from taskquorum.common.offloading import Source
-from taskquorum.common.protocol import CLOSE_SIGNAL, OFFLOADED_BYTES_MAX
+from taskquorum.common.protocol import CLOSE_SIGNAL, OFFLOADED_BYTES_MAX, SAFE_DEFAULTS_VERSION, STEPS_MAX
 from taskquorum.common.wrapped_floats import encode_wrapped, unwrapped
 from taskquorum.common.yes_or_no import YES_OR_NO, suits_yes_or_no
 
@@ -785,7 +787,7 @@ class Context:
         """Runs several child tasks concurrently, like `call`, and waits until all of them have finished.
 
         Args:
-            *tasks: The child tasks or graphs, given individually or as iterables.
+            *tasks: Up to 1,000,000 child tasks, or up to 10,000 tasks and graphs, given individually or as iterables.
             key: Distinguishes calls that have the same names, types and data.
             return_exceptions: Whether to return the StepFailed of each unsuccessful child in the list, instead of raising the
                 first one.
@@ -798,14 +800,36 @@ class Context:
         Raises:
             StepFailed: A child failed or was cancelled, and `return_exceptions` is false.
         """
-        awaited = [task for given in tasks for task in (given if isinstance(given, Iterable) else (given,))]
-        kinds = list(returns) if isinstance(returns, list | tuple) else [returns] * len(awaited)
-        if len(kinds) != len(awaited):
+        rest = itertools.chain.from_iterable(given if isinstance(given, Iterable) else (given,) for given in tasks)
+        awaited = list(itertools.islice(rest, STEPS_MAX + 1))
+        is_map = len(awaited) >= maps.ITEMS_MIN and all(isinstance(task, Task) for task in awaited)
+        items = MapList(children.only_tasks(itertools.chain(awaited, rest)), self._warn_of_lost_data) if is_map else None
+        count = len(awaited if items is None else items)
+        is_one_kind = not isinstance(returns, list | tuple)
+        kinds = [returns] * count if is_one_kind else list(returns)
+        if len(kinds) != count:
             raise ValueError(
-                f"returns= has {len(kinds)} types for {len(awaited)} child tasks. Pass one type for each child, or a "
+                f"returns= has {len(kinds)} types for {count} child tasks. Pass one type for each child, or a "
                 "single type for all of them."
             )
-        return self._children(awaited, key, kinds, Default.AUTO, cancel_child, return_exceptions, list)
+
+        def one_by_one() -> Any:
+            if len(awaited) > STEPS_MAX:
+                raise children.too_many()
+            return self._children(awaited, key, kinds, Default.AUTO, cancel_child, return_exceptions, list)
+
+        if items is None:
+            return one_by_one()
+        by_kind = {id(kind): entries.converter_for(kind, of_step=False) for kind in ([returns] if is_one_kind else kinds)}
+
+        def finish(results: map_results.Results) -> list[Any]:
+            converters = (by_kind[id(kind)] for kind in kinds) if any(by_kind.values()) else ()
+            return map_results.as_list(self._state, results, converters, return_exceptions=return_exceptions)
+
+        return maps.Map(self._state, items, key, cancels_children=cancel_child).perform(one_by_one, finish)
+
+    def _warn_of_lost_data(self, task: Task, text: bytes) -> None:
+        self._warn_of_loss(task.data, text, f"the data of the child task {task.task_type!r}")
 
     def _children(
         self,
@@ -829,12 +853,10 @@ class Context:
         calls = []
         for task, text in zip(tasks, texts, strict=True):
             if isinstance(task, Task):
-                self._warn_of_loss(task.data, text, f"the data of the child task {task.task_type!r}")
+                self._warn_of_lost_data(task, text)
             else:
                 for member in task.tasks:
-                    self._warn_of_loss(
-                        member.data, encode(member.data, "task"), f"the data of the child task {member.task_type!r}"
-                    )
+                    self._warn_of_lost_data(member, encode(member.data, "task"))
             call = children.draw(self._state, task, text, key, match)
             call.cancels_child = cancel_child
             calls.append(call)
@@ -856,7 +878,7 @@ class Context:
                 raise errors[0]
             return shape(results)
 
-        return entries.perform(self._state, calls, functools.partial(entries.outcomes, self._state, calls), finish)
+        return entries.perform(self._state, calls, functools.partial(children.outcomes, self._state, calls), finish)
 
     def task_types(self, names: Iterable[str] | None = None) -> Coroutine[Any, Any, list[responses.TaskTypeShown]]:
         """Returns the task types that this task's tenant can use, for example to describe them to a model that writes a plan.
@@ -1236,9 +1258,13 @@ class Context:
         state = self._state
         state.note_use_of_attempt()
         thread_pools.follow_submits(current)
+        checks_turns = state.requests.machine_version >= SAFE_DEFAULTS_VERSION
+        read = state.key_turns.begin_read(key, state.step, state.lineage) if checks_turns else None
 
         def remember(found: tuple[Any, int | None]) -> Any:
             value, revision = found
+            if read is not None:
+                read.revision = revision
             key_reads.depend_on(state, key, revision)
             return value
 
@@ -1322,7 +1348,7 @@ def _around_write(keys: set[str], is_conditional: bool) -> contextlib.AbstractAs
     # Other work in a thread pool may be meant to outlive the task that has submitted it.
     if submitter is not None and not key_writes.has_read_any(context._state, keys):
         return contextlib.nullcontext({})
-    return key_writes.writing(context._state, variables, keys, is_conditional)
+    return key_writes.writing(context._state, variables, keys, is_conditional, is_in_pool=submitter is not None)
 
 
 client_state.WRITE_HOOKS.append(_around_write)

@@ -18,6 +18,7 @@ from taskquorum.client.task import Page
 from taskquorum.client.transport import Answer, Link
 from taskquorum.common import offloading
 from taskquorum.common.json_values import encode
+from taskquorum.common.large_arguments import offload_arguments
 from taskquorum.common.protocol import BODY_BYTES_MAX
 
 
@@ -72,7 +73,10 @@ class ClientBase:
         body = encode(wire, what)
         if len(body) <= BODY_BYTES_MAX:
             return body
-        return encode(await offloading.offload_tasks(self._blobs(wire.get("tenant")), wire), what)
+        blobs = self._blobs(wire.get("tenant"))
+        if "decompose" in wire:
+            wire = await offload_arguments(blobs, wire)
+        return encode(await offloading.offload_tasks(blobs, wire), what)
 
     def _outlasting_submit(self, timeout_s: float | None) -> Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]]:
         """Returns a wrapper that retries a submit through an outage, for `wait=True`.

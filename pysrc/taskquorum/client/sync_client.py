@@ -389,17 +389,17 @@ class Client(SyncBase):
         max_cost: MaxCost | None = None,
         result: Any = ...,
     ) -> responses.Retried:
-        """Runs a parked or failed task again. The task keeps its recorded steps.
+        """Runs a parked, failed or cancelled task again. The task keeps its recorded steps.
 
         For a graph that has finished, the tasks that did not complete run again. Pass the id of the graph or of one of those
-        tasks.
+        tasks. For a task that has completed although children failed, those children run again, and then what followed them.
 
         Args:
             task_id: The task's id.
             data: Replaces the task's data. None keeps the current data.
             budget: New limits for the task's budget, by unit.
             from_step: The `number` of a step, as `steps` shows it. That step runs again, and so does every step that was called
-                after it returned. This also works for a completed or cancelled task. Effects do not run again, and the response
+                after it returned. This also works for any completed task. Effects do not run again, and the response
                 lists them as `kept`.
             max_cost: A new limit for a task that was submitted with a `max_cost`. The amount already spent still counts.
             result: The result that the step `from_step` gets. Its function is then not called.

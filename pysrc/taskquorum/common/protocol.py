@@ -117,6 +117,10 @@ TENANT_BYTES_MAX: Final = 255
 KEY_BYTES_MAX: Final = 1_024
 READS_MAX: Final = 256
 """Maximum number of keys that a task's result can declare as read."""
+MAP_ITEMS_MAX: Final = 1_000_000
+"""Maximum number of children of one `ctx.gather`."""
+MAP_WINDOW: Final = 10_000
+"""Maximum number of those children that are unfinished at a time."""
 STEPS_MAX: Final = 10_000
 """Maximum number of recorded steps per task."""
 LABELS_MAX: Final = 64

@@ -96,6 +96,7 @@ class MemoryAttempt:
         self.state = self.context._state
         self.state.fails_on_warnings = self.environment.fail_on_warnings
         self.state.checks_replay = self.environment.check_replay
+        self.state.has_maps = False
         self.state.pause = self._skip_backoff
 
     # ---- ending the attempt -----------------------------------------------------------------------

@@ -116,11 +116,14 @@ def task_problem(native: StateReader, principal: Principal, task_id: str, *, or_
 
 
 def is_input(native: StateReader, principal: Principal, task_id: str, dependent_id: str) -> bool:
-    """Returns whether the task is a dependency of `dependent_id`, and that dependent task has one of the token's types."""
+    """Returns whether the task is a dependency or a child of `dependent_id`, and that task has one of the token's types."""
     dependent = _task(native, dependent_id) if is_uuid(dependent_id) else None
     if dependent is None or dependent.task_type not in principal.task_types or principal.tenant not in (None, dependent.tenant):
         return False
-    return task_id.lower() in (dependent.dependencies or ())
+    if task_id.lower() in (dependent.dependencies or ()):
+        return True
+    task = _task(native, task_id) if is_uuid(task_id) else None
+    return task is not None and task.parent_task_id == dependent_id.lower()
 
 
 def check_session(native: StateReader, principal: Principal, tenant: str, name: str) -> None:

@@ -24,8 +24,18 @@ REASONS: dict[str, str] = {
         "attempt with any failure, and the cluster resolves the conflict."
     ),
     "overtaken_write": (
-        "the key {0!r} was not written, because another branch or step of the task has written it since this code read it. "
-        "Hold an asyncio.Lock from the read to the write, or update the key with client.transaction."
+        "the key {0!r} was not written, because another branch of the task has written it since this code read it. "
+        "Let each branch hold an asyncio.Lock from its own read to its write, or update the key with client.transaction."
+    ),
+    "map_size": "a map has at most {0} tasks, and each of its pages 1 to {1} of them. Check size, first and tasks.",
+    "map_page_out_of_order": "the pages of a map must be sent in order and with the same size. The next one starts at {0}.",
+    "map_results_deleted": (
+        "the failed children cannot be retried alone, because retention has deleted the results of others. "
+        "`taskquorum retry ID --from-step {0}` runs them all again."
+    ),
+    "cleanup_has_run": (
+        "the task cannot be resumed, because the step {0!r} ran after its cancellation and may have undone earlier ones. Run "
+        "`taskquorum retry ID --from-step N` with the first step that was undone, or else with that step."
     ),
     "graph_not_alone": "an awaited graph needs a request of its own, with one parent that has a join.",
     "no_graph_to_continue": "the step has no earlier graph that could continue.",
@@ -61,8 +71,8 @@ COMMANDS: dict[str, str] = {
     **dict.fromkeys(("ready", "delayed", "assigned", "running"), _WHILE_QUEUED),
     **dict.fromkeys(("blocked", "waiting"), _WHILE_WAITING),
     **dict.fromkeys(("failed", "parked"), "`taskquorum retry ID` runs it again"),
-    "completed": f"{_FROM_A_STEP}. Submit a task without steps again",
-    "cancelled": f"{_FROM_A_STEP}. `taskquorum retry ID` resumes a cancelled graph. Submit a task without steps again",
+    "completed": f"{_FROM_A_STEP}. Submit a task without steps again, with a new id and key",
+    "cancelled": f"`taskquorum retry ID` resumes it. {_FROM_A_STEP}",
     "input_required": f"`taskquorum input ID FILE` answers it, {_WHILE_WAITING}",
     "cancelling": "`taskquorum cancel ID --kill` stops it at once",
     "skipped": "`taskquorum retry GRAPH_ID` runs the unfinished tasks of its graph again. Submit a task outside a graph again",
@@ -519,7 +529,7 @@ MESSAGES: dict[str, str] = {
     ),
     "the task has no budget": "the task has no budget, so there are no limits to change. Remove budget from the request.",
     "its parent {} awaited it: retry that": (
-        "the task was awaited by its parent {0} and cannot be retried on its own. If the parent has failed, run "
+        "the task was awaited by its parent {0} and cannot be retried on its own. Once the parent has finished, run "
         "`taskquorum retry {0}`. `taskquorum fork ID --from-step N` runs a copy of the task."
     ),
     "retention has forgotten its graph {}: submit it again": (

@@ -27,7 +27,7 @@ HARMLESS_WHEN_LATE: Final = frozenset({
     "submit_task",
     # The attempt's epoch, and the step's name, prevent a second effect.
     "start_task", "complete_task", "fail_task", "suspend_task", "expand_task", "report_work", "confirm_stopped",
-    "begin_step", "record_steps", "record_agent_steps", "await_steps", "call_tasks", "call_graph",
+    "begin_step", "record_steps", "record_agent_steps", "await_steps", "call_tasks", "call_graph", "call_map",
 })  # fmt: skip
 """The names of the routes that may be ended early, besides reads and writes with an idempotency key."""
 

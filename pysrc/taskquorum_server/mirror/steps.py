@@ -98,7 +98,7 @@ _MARK_PARENTS: Final = _MARK.format("""
     SELECT id FROM unnest($1::uuid[]) AS id
     WHERE EXISTS (SELECT FROM task_steps WHERE task_id = id) OR EXISTS (SELECT FROM mirror_steps_due WHERE task_id = id)""")
 
-_COMMANDS: Final = ("record_steps", "call_tasks", "forget_steps")
+_COMMANDS: Final = ("record_steps", "call_tasks", "call_map", "forget_steps")
 _NAMES_COMMAND: Final = re.compile("|".join(_COMMANDS).encode())
 _MARK_COMMANDS: Final = _MARK.format("""
     SELECT DISTINCT (command_data ->> 'task_id')::uuid FROM raft_commands

@@ -24,6 +24,7 @@ mod key;
 mod leader;
 mod lease;
 mod lock;
+mod map;
 mod member;
 mod memory;
 mod need;
@@ -53,6 +54,7 @@ pub use leader::{Expire, ExpireReason, ExpiredAgent, ExpiredShared, ExpiredTask}
 pub use leader::{Forecast, HashCheck, LateTask, RaiseVersion, Retention, Revocation, Revoke, RevokeReason};
 pub use lease::{GrantLease, RenewLease, RevokeLease};
 pub use lock::{AcquireLock, LeaveLock, LockKeep, LockOrder, LockOwner, LockPolicy, ReleaseLock, RenewLock};
+pub use map::{AdvanceMap, CallMap};
 pub use member::{AddMember, AdmitMember, FenceMember, RemoveMember, ReplaceMember, SettleMember, SwapVoter};
 pub use memory::{AccountMemory, MemoryDecision};
 pub use need::{Amount, CapabilityNeed, Label, Requirements};
@@ -100,7 +102,7 @@ pub struct Command {
     pub term: u64,
     #[prost(
         oneof = "Body",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28, 29, 40, 41, 42, 43, 44, 45, 46, 47, 50, 51, 52, 53, 54, 55, 56, 60, 61, 62, 70, 71, 72, 80, 81, 82, 83, 90, 91, 92, 93, 94, 85, 95, 96, 97, 98, 99, 73, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119"
     )]
     pub body: Option<Body>,
 }
@@ -275,6 +277,10 @@ pub enum Body {
     UpdateConversation(UpdateConversation),
     #[prost(message, tag = "117")]
     AccountMemory(AccountMemory),
+    #[prost(message, tag = "118")]
+    CallMap(CallMap),
+    #[prost(message, tag = "119")]
+    AdvanceMap(AdvanceMap),
 }
 
 impl Body {
@@ -294,7 +300,7 @@ impl Body {
             Self::Expand(expand) if !expand.effects_in_doubt.is_empty() => crate::SAFE_DEFAULTS_VERSION,
             Self::PutDocument(put) if put.kind() >= crate::document::DocumentKind::Access => crate::SAFE_DEFAULTS_VERSION,
             Self::FireSchedule(fire) if fire.overlap() == Overlap::Owe => crate::SAFE_DEFAULTS_VERSION,
-            Self::AccountMemory(_) => crate::SAFE_DEFAULTS_VERSION,
+            Self::AccountMemory(_) | Self::CallMap(_) | Self::AdvanceMap(_) => crate::SAFE_DEFAULTS_VERSION,
             _ => MACHINE_VERSION_FLOOR,
         }
     }
@@ -381,6 +387,8 @@ impl Body {
             Self::AwaitSteps(_) => "await_steps",
             Self::ForgetSteps(_) => "forget_steps",
             Self::AccountMemory(_) => "account_memory",
+            Self::CallMap(_) => "call_map",
+            Self::AdvanceMap(_) => "advance_map",
             Self::AnswerBudget(_) => "answer_budget",
             Self::ResetBudget(_) => "reset_budget",
             Self::DeleteTask(_) => "delete_task",

@@ -46,6 +46,7 @@ pub use agents::agent::{AgentState, tasks_at_once};
 pub use agents::devices::devices_by_resource;
 pub use cluster::document::Documents;
 pub use state::key_history::{KeyPiece, KeyRange, key_at, keys, oldest_key_revision};
+pub use steps::map_children::find_map_child;
 pub use steps::versions::required_version;
 pub use tasks::retention_cursor::{CLOCK_JUMP_US, RetentionCursor};
 pub use tasks::task::{LiveTask, max_attempts_of};

@@ -95,6 +95,27 @@ impl StateReader {
         Ok((revision, result.status.map_or(-1, |status| status as i32), bytes_or_none(py, result.json)))
     }
 
+    fn result_part<'py>(&self, py: Python<'py>, root_id: &[u8], task_id: &[u8], first: usize) -> PyResult<Found<'py>> {
+        let (root, id) = (self::task_id(root_id)?, self::task_id(task_id)?);
+        self.found(py, |rows| query::result_part(rows, root, id, first))
+    }
+
+    fn map_results<'py>(
+        &self,
+        py: Python<'py>,
+        task_id: &[u8],
+        step: (String, String, u32),
+        marks: &[u8],
+    ) -> PyResult<Found<'py>> {
+        let id = self::task_id(task_id)?;
+        let step = codec::command::StepId { name: step.0, key: step.1, n: step.2 };
+        self.found(py, |rows| query::map_results(rows, id, &step, marks))
+    }
+
+    fn unstarted_maps(&self, py: Python<'_>) -> PyResult<Vec<(String, u64, u32, u32)>> {
+        Ok(self.read(py, query::unstarted_maps)?.1)
+    }
+
     fn unsettled<'py>(&self, py: Python<'py>, task_ids: &[u8], bytes_max: usize) -> PyResult<(usize, Completed<'py>)> {
         let ids = self::task_ids(task_ids)?;
         let (revision, (left, (items, count))) = self.read(py, |rows| query::unsettled(rows, &ids, bytes_max))?;

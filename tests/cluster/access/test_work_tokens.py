@@ -73,6 +73,7 @@ def attempt_requests(task_id: str, agent_id: str) -> dict[str, tuple[str, Any]]:
         "begin_step": {"name": "forged"},
         "call_tasks": {"calls": [{"name": "forged", "task": child}]},
         "call_graph": {"call": {"name": "forged", "graph": {"tasks": [child]}}},
+        "call_map": {"call": {"name": "forged", "map": {"size": 1, "first": 0, "marks": "A" * 22 + "==", "tasks": [child]}}},
         "forget_steps": {},
         "expand_task": {"tasks": [child]},
         "reserve_budget": {"cost": {"tokens": 1}},

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from taskquorum import Client
 from tests.cluster.coordination.test_key_updates import ONCE, add, value_of
 from tests.support.fleet import fleet_of, sibling
+from tests.support.waiting import TIMEOUT_S
 
 pytestmark = pytest.mark.cluster
 
@@ -24,7 +26,7 @@ async def crash_once(crashes):
         raise ConnectionError
 
 
-@pytest.mark.parametrize("shape", ["steps", "no steps", "one step each", "read in a step"])
+@pytest.mark.parametrize("shape", ["steps", "no steps", "one step each", "read in a step", "read in a helper"])
 @pytest.mark.parametrize(("policy", "error", "balance"), [(None, "stale_read", 1), ("wait", None, 10)])
 async def test_a_branch_cannot_erase_the_update_of_another(shared, shape, policy, error, balance):
     async def deposits(ctx, key):
@@ -35,7 +37,8 @@ async def test_a_branch_cannot_erase_the_update_of_another(shared, shape, policy
             return await ctx.read(key)
 
         async def deposit(amount):
-            value = await (ctx.step("get", read, key=amount) if shape == "read in a step" else read())
+            reading = ctx.step("get", read, key=amount) if shape == "read in a step" else read()
+            value = await (asyncio.create_task(reading) if shape == "read in a helper" else reading)
             await have_read.wait()
             if amount == 10:
                 await has_written.wait()
@@ -196,3 +199,56 @@ async def test_a_write_after_forget_steps_that_a_retry_repeats_is_applied_once(s
         await fleet.client.kv_put(fleet.prefix, 0)
         state = await fleet.run("deposit", fleet.prefix, retry={"backoff_ms": 1, "max_attempts": 5})
         assert (state.error, await value_of(fleet, fleet.prefix)) == (None, 101)
+
+
+@pytest.mark.parametrize("is_replayed", [True, False])
+@pytest.mark.parametrize("shape", ["step reads first", "step reads last", "helper reads again"])
+async def test_code_without_parallel_branches_is_never_overtaken(shared, shape, is_replayed):
+    crashes = []
+
+    async def deposit(ctx, key):
+        async def read():
+            return await ctx.read(key)
+
+        async def increment(value):
+            await fleet.client.kv_put(key, value := (await read() if shape == "step reads first" else value) + 1)
+            return await read() if shape == "step reads last" else value
+
+        value = await ctx.step("increment", increment, await read())
+        if is_replayed:
+            await crash_once(crashes)
+        if shape == "helper reads again":
+            [value] = await asyncio.gather(read())
+        await ctx.step("put", fleet.client.kv_put, key, value + 1)
+
+    async with fleet_of(shared, deposit) as fleet:
+        await fleet.client.kv_put(fleet.prefix, 0)
+        state = await fleet.run("deposit", fleet.prefix, retry={"backoff_ms": 1})
+        assert (state.error, await value_of(fleet, fleet.prefix)) == (None, 2)
+
+
+async def test_workers_of_a_pool_cannot_erase_each_others_updates(shared):
+    have_read = threading.Barrier(2, timeout=TIMEOUT_S)
+
+    def deposits(ctx, key):
+        def deposit(amount):
+            value = ctx.read(key).value
+            have_read.wait()
+            with Client(shared.servers) as client:
+                client.kv_put(key, value + amount)
+
+        with ThreadPoolExecutor(2) as threads:
+            list(threads.map(deposit, [1, 1]))
+
+    async with fleet_of(shared, deposits) as fleet:
+        await fleet.client.kv_put(fleet.prefix, 0)
+        assert code_of(await fleet.run("deposits", fleet.prefix)) == "stale_read"
+
+
+async def test_blocking_on_a_pool_that_writes_fails_instead_of_freezing_the_agent(shared):
+    async def deposit(ctx, key):
+        with Client(shared.servers) as client, ThreadPoolExecutor(1) as threads:
+            threads.submit(client.kv_put, key, await ctx.read(key)).result()
+
+    async with fleet_of(shared, deposit) as fleet:
+        assert code_of(await fleet.run("deposit", fleet.prefix, retry=ONCE)) == "blocking_write"

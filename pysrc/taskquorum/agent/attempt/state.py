@@ -26,6 +26,7 @@ from taskquorum.agent.replay.engine import Replay
 from taskquorum.agent.replay.history import Entry
 from taskquorum.agent.replay.host import Requests
 from taskquorum.agent.replay.ledger import Phase
+from taskquorum.agent.replay.lineage import Lineage
 from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.runtime.callers import Reply, call_on, running_loop
@@ -115,6 +116,8 @@ class AttemptState:
     """The function that waits before a step is retried. In tests, `TaskEnvironment` replaces it to skip the delay."""
     may_suspend = True
     """Whether the task may be suspended. False if a test calls the task function directly, because nothing could replay it."""
+    has_maps = True
+    """False if the journal is kept in memory, where a long `ctx.gather` has an entry for each child."""
     times_out_at = float("inf")
     """The monotonic time at which the attempt exceeds its `run_ms`."""
     records_inputs = False
@@ -255,6 +258,12 @@ class AttemptState:
         """The step of this attempt that the calling code is running in, or None outside a step."""
         step = running_step.get()
         return step if step is not None and self.replay is not None and step.state is self else None
+
+    @property
+    def lineage(self) -> Lineage | None:
+        """The branch that the calling code is running in, or None in a thread."""
+        branch = self.branches.running if running_loop() is self.requests.loop else None
+        return None if branch is None else branch.lineage
 
     @property
     def is_replaying(self) -> bool:

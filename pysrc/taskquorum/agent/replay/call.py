@@ -428,6 +428,7 @@ class Outcome:
     exception: BaseException | None = None
     """The exception object that was raised in the task function for `error`."""
     is_cancellation: bool = False
+    has_links: bool = False
     value: Any = None
     """The loaded value of a result that was stored as a blob. Once set, it replaces `result`."""
 

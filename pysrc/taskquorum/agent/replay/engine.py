@@ -285,6 +285,11 @@ class Replay:
             rightful_owner = next(filter(ledger.matcher.was_given_away, calls), None)
             if rightful_owner is not None and self.require_equal_inputs(rightful_owner):
                 self.restart()
+        if ledger.life is Life.CLOSED and ledger.ending is None:
+            raise RuntimeError(
+                f"{calls[0].title} was called for the task {self.state.key[0]}, whose function has already finished. A loop that "
+                "several tasks share cannot call steps. Let each task wait for the loop inside a step of its own."
+            )
         if ledger.life is not Life.ACTIVE:
             calls[0].cut_off_outer_steps()
             raise ledger.interruption()
@@ -496,7 +501,9 @@ class Replay:
         if (unreported := notes.get("unreported")) and not call.may_be_reported:
             self._costs.expect_report(call.outer, unreported)
         ledger.sequence += 1
-        outcome = Outcome(call, ledger.sequence, entry.order, entry.result, entry.error, entry.child_id)
+        outcome = Outcome(
+            call, ledger.sequence, entry.order, entry.result, entry.error, entry.child_id, has_links=entry.has_links
+        )
         if entry.error is not None:
             ledger.outcomes.append(outcome)
             self._complete_error(outcome, entry)

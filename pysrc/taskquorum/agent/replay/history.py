@@ -74,6 +74,9 @@ class Entry:
     """The result, kept as JSON so that each attempt decodes its own copy."""
     error: Mapping[str, Any] | None = None
     child_id: str | None = None
+    map_size: int = 0
+    has_links: bool = False
+    """True if links replace parts of `result`."""
     until_cluster_us: int = 0
     arrived_cluster_us: int = 0
 
@@ -213,6 +216,8 @@ class History:
             entry.is_rewound = item.get("rewound", False)
             entry.error = item.get("error") if entry.status == "failed" else None
             entry.child_id = item.get("child_id")
+            entry.map_size = item.get("map_size", 0)
+            entry.has_links = item.get("has_links", False)
             entry.until_cluster_us = item.get("until_cluster_us", 0)
             entry.arrived_cluster_us = item.get("arrived_cluster_us", 0)
             self.set_result(entry, encode(item.get("result"), "step"))

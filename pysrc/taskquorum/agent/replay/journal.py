@@ -67,7 +67,7 @@ class Write:
 
 @dataclass(slots=True)
 class Batch:
-    """The records of one request. They are steps, child tasks, or a single graph."""
+    """The records of one request. They are steps, child tasks, a single graph, or the last page of a map."""
 
     writes: list[Write]
     are_children: bool
@@ -80,8 +80,13 @@ class Batch:
     response: Mapping[str, Any] | None = None
 
     @property
-    def is_graph(self) -> bool:
-        return self.are_children and "graph" in self.writes[0].wire
+    def group(self) -> str | None:
+        return _group_of(self.writes[0]) if self.are_children else None
+
+
+def _group_of(child: Write) -> str | None:
+    """Returns "graph" or "map" for a call that needs a request of its own."""
+    return "graph" if "graph" in child.wire else "map" if "map" in child.wire else None
 
 
 class Journal:
@@ -227,6 +232,11 @@ class Journal:
                 self.overdraft.allow_saving()
             raise for_function(error) from error
 
+    async def store_page(self, wire: Mapping[str, Any]) -> None:
+        """Sends a page of a map other than the last, which adds no journal row."""
+        await self._prepare()
+        await self._post("/map", {"call": orjson.Fragment(_encode_record(wire, None))})
+
     async def forget(self, checkpoint: bytes, notes: TaskNotes) -> None:
         """Replaces the journal with a checkpoint, and the task's replay notes with `notes`."""
         await self.flush()
@@ -325,7 +335,7 @@ class Journal:
             size += len(unsent[0].encoded)
             if writes and (size > BATCH_BYTES_MAX or unsent[0].is_child != are_children):
                 break
-            if writes and are_children and ("graph" in writes[0].wire or "graph" in unsent[0].wire):
+            if writes and are_children and (_group_of(writes[0]) or _group_of(unsent[0])):
                 break
             writes.append(unsent.popleft())
         extras, self._extras = ({}, self._extras) if are_children else (self._extras, {})
@@ -384,7 +394,7 @@ class Journal:
         return None if await self._read() is None else self._find_missing(batch.writes)
 
     async def _post_batch(self, batch: Batch) -> Mapping[str, Any]:
-        path = "/graph" if batch.is_graph else "/call" if batch.are_children else ""
+        path = f"/{batch.group}" if batch.group else "/call" if batch.are_children else ""
         return await self._request("POST", path, batch.body or self._encode(batch), {})
 
     def _encode(self, batch: Batch) -> bytes:
@@ -400,7 +410,7 @@ class Journal:
         if self.hold.reads:
             batch.reads = {key: one for key, one in self.hold.reads.copy().items() if key not in self._reads_sent}
             fields |= {"read_revisions": batch.reads} if batch.reads else {}
-        layout = b'%b,"call":%b}' if batch.is_graph else b'%b,"calls":[%b]}' if batch.are_children else b'%b,"steps":[%b]}'
+        layout = b'%b,"call":%b}' if batch.group else b'%b,"calls":[%b]}' if batch.are_children else b'%b,"steps":[%b]}'
         batch.body = layout % (orjson.dumps(fields)[:-1], b",".join(map(_ENCODED, batch.writes)))
         return batch.body
 
@@ -412,7 +422,7 @@ class Journal:
         if (is_overdrawn := response.get("held_back") == "budget") != self.overdraft.stops_steps and not batch.are_children:
             has_paid = any(any(write.wire.get("cost", {}).values()) for write in batch.writes)
             self.overdraft.on_recorded(is_overdrawn=is_overdrawn, has_paid=has_paid)
-        if response["replayed"] or batch.is_graph:  # The cluster may have recorded a refusal of the graph instead.
+        if response["replayed"] or batch.group:  # The cluster may have recorded a refusal of the graph instead.
             return None
         # `batch.reads` has the revisions of the shared-state keys that the task has read. The cluster stores them in the batch's
         # first row. If a retry of the task could delete that row, keep sending them with later batches.
@@ -511,7 +521,7 @@ class Journal:
 
         # Do not retry if the tenant has too many unfinished tasks. This task counts towards that limit, so it could wait forever
         # for room for its child. If memory is full, the task is suspended instead, because other tasks need its slot to finish.
-        response = await persist(self.hold, once, gives_up_on=_is_lack_of_room if path in ("/call", "/graph") else None)
+        response = await persist(self.hold, once, gives_up_on=_is_lack_of_room if path in ("/call", "/graph", "/map") else None)
         self._note_time(response)
         if body is not None:
             self.hold.note_start_confirmed()

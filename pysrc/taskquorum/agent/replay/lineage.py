@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import types
+import weakref
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -37,7 +38,10 @@ class _Wave:
 class Lineage:
     """The name of one branch, and whether its calls have a fixed order."""
 
-    __slots__ = ("_batch", "_children", "_family", "_label", "_path", "_wave", "_waves", "is_timed", "origin", "was_queued")
+    __slots__ = (
+        "__weakref__", "_above", "_batch", "_children", "_family", "_label", "_path", "_wave", "_waves", "is_timed", "origin",
+        "was_queued",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.is_timed = False
@@ -52,6 +56,7 @@ class Lineage:
         self._batch: tuple[_Siblings, set[str]] | None = None
         self._label: tuple[Lineage, str, int] | None = None
         self._path = ""
+        self._above: tuple[weakref.ref[Lineage], ...] = ()
         self._wave: _Wave | None = None
         """The last wave that this branch has started."""
         self._waves: tuple[_Wave, ...] = ()
@@ -71,6 +76,7 @@ class Lineage:
             siblings.varying = set()
         siblings.varying.update(name for name, one in arguments.items() if not _is_same(one, siblings.first.get(name)))
         child._label = (self, label, siblings.count)
+        child._above = (weakref.ref(self), *self._above)[:_WAVE_DEPTH_MAX]
         child._batch = (siblings, siblings.varying)
         child.origin = self.origin
         child.is_timed = self.is_timed
@@ -83,6 +89,10 @@ class Lineage:
         for wave in child._waves:
             wave.live += 1
         return child
+
+    def ancestors(self) -> list[Lineage]:
+        """Returns the nearest branches from which this one descends."""
+        return [ancestor for reference in self._above if (ancestor := reference()) is not None]
 
     def is_in_other_wave(self, other: Lineage) -> bool:
         """Returns whether one of the branches was started only after the other had ended, so that their order is fixed."""

@@ -126,8 +126,21 @@ class Waits:
 
     def start(self, call: DurableCall) -> None:
         wire = {**self._ledger.record_of(call, _STATUS[call.kind]), **call.request}
-        if call.kind == "child" and len(encode(wire.get("task") or wire["graph"], "task")) > PAYLOAD_BYTES_MAX:
+        if "pages" in wire:
+            self._execution.start_work(call, self._write_map(call, wire))
+        elif call.kind == "child" and len(encode(wire.get("task") or wire["graph"], "task")) > PAYLOAD_BYTES_MAX:
             self._execution.start_work(call, self._offload_and_write(call, wire))
+        else:
+            self._write(call, wire)
+
+    async def _write_map(self, call: DurableCall, wire: dict[str, Any]) -> None:
+        try:
+            async for page in wire.pop("pages")():
+                if "map" in wire:
+                    await self._ledger.journal.store_page(wire)
+                wire["map"] = page
+        except Exception as error:  # noqa: BLE001 — the caller receives it.
+            self._on_error(call, "called", for_function(error))
         else:
             self._write(call, wire)
 
@@ -150,8 +163,12 @@ class Waits:
         self._ledger.journal.write(wire).add_done_callback(lambda done: self._on_written(call, wire["status"], done))
 
     def _on_written(self, call: DurableCall, status: Status | Mark, done: asyncio.Future[None]) -> None:
+        if (error := done.exception()) is not None:
+            self._on_error(call, status, error)
+
+    def _on_error(self, call: DurableCall, status: Status | Mark, error: BaseException) -> None:
         """Handles a failed write. If possible, the error is recorded as the call's outcome, since the function may handle it."""
-        if (error := done.exception()) is None or call.stage is Stage.OVER:
+        if call.stage is Stage.OVER:
             return
         if (resume_us := resume_time_us(error)) is not None:
             self.suspend_until(resume_us)

@@ -33,12 +33,13 @@ from taskquorum.agent.runner.sentry_scope import sentry_scope
 from taskquorum.agent.runner.tracing import running
 from taskquorum.agent.runtime.callers import is_async, unfinished_calls
 from taskquorum.agent.runtime.persistence import persist
+from taskquorum.agent.runtime.whole_results import ResultRoom, whole_result
 from taskquorum.agent.type_defaults import TypeDefaults
 from taskquorum.client.transport import Link
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.lease import Key
 from taskquorum.common.offloading import load, offload
-from taskquorum.common.protocol import API_BASE, PAYLOAD_BYTES_MAX
+from taskquorum.common.protocol import PAYLOAD_BYTES_MAX, SAFE_DEFAULTS_VERSION
 
 CLEANUP_S = 10.0
 """Seconds that an interrupted function gets to clean up before it is interrupted again."""
@@ -189,13 +190,9 @@ class Executor:
             if attempt.assignment.get("confirm_start") and (recorded := attempt.entry.follow_start(self._loop)) is not None:
                 await recorded
             if large:
-                # The header names the task that needs these results as inputs. Without it, a token that is restricted to certain
-                # task types could not read the results of other types.
-                get = functools.partial(self._link.call, "GET", headers={"Taskquorum-Input-Of": attempt.key[0]})
-                reads = [functools.partial(get, href.removeprefix(API_BASE)) for href in large.values()]
-                found = await asyncio.gather(*(persist(attempt.context._state.hold, read) for read in reads))
-                more = {name: one.body for name, one in zip(large, found, strict=True)}
-                attempt.context.inputs = {**attempt.context.inputs, **more}
+                room = ResultRoom()
+                found = await asyncio.gather(*(self._input(attempt, task_id, room) for task_id in large.values()))
+                attempt.context.inputs = {**attempt.context.inputs, **dict(zip(large, found, strict=True))}
             if large or "has_blobs" in attempt.assignment:
                 await self._load_values(attempt)
             if attempt.stop is not None:
@@ -204,6 +201,16 @@ class Executor:
             self._end(attempt, ended_by(error, attempt.stop))
             return
         self._begin(attempt)
+
+    async def _input(self, attempt: Attempt, task_id: str, room: ResultRoom) -> Any:
+        state = attempt.context._state
+        if state.requests.machine_version >= SAFE_DEFAULTS_VERSION:
+            return await whole_result(state, task_id, room)
+        # The header lets a token that is limited to the type of the attempt's task read the results of other types.
+        get = functools.partial(
+            self._link.call, "GET", f"/tasks/{task_id}/result", headers={"Taskquorum-Input-Of": attempt.key[0]}
+        )
+        return (await persist(state.hold, get)).body
 
     async def _load_values(self, attempt: Attempt) -> None:
         state = attempt.context._state
@@ -316,5 +323,5 @@ class Executor:
 
 
 def _links(inputs: Mapping[str, Any]) -> dict[str, str]:
-    """Returns the addresses of the inputs that were too large to be part of the assignment."""
-    return {name: str(entry["href"]) for name, entry in inputs.items() if "href" in entry}
+    """Returns the tasks of the inputs that were too large to be part of the assignment."""
+    return {name: str(entry["task_id"]) for name, entry in inputs.items() if "href" in entry}

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from taskquorum.agent.replay.call import DurableCall
+from taskquorum.agent.exceptions import TaskFailed
+from taskquorum.agent.replay.call import DurableCall, Outcome
+from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.steps import entries
 from taskquorum.client.task import Dag, Task
 from taskquorum.common.json_values import decode
+from taskquorum.common.protocol import STEPS_MAX
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
@@ -29,3 +33,27 @@ def draw(state: AttemptState, child: Task | Dag, text: bytes, key: object, match
         call = entries.draw(state, "child", GRAPH_NAME, key, (members, wire.get("join"), "faults" in wire), match)
         call.request = {"graph": wire}
     return call
+
+
+async def outcomes(state: AttemptState, calls: list[DurableCall]) -> list[Outcome]:
+    """Works like `entries.outcomes`, but starts no child unless the journal has room for all."""
+    replay = state.ensure_replay()
+    if replay.ledger.phase is Phase.LOADING:
+        await replay.load()
+    count = len(replay.history.entries) + len(calls) - len(replay.ledger.matcher.unclaimed)
+    if len(calls) > 1 and count > STEPS_MAX:
+        raise too_many()
+    return await entries.outcomes(state, calls)
+
+
+def too_many() -> TaskFailed:
+    reason = f"the children of ctx.gather would take the task past its limit of {STEPS_MAX:,} recorded steps"
+    way_out = "On a cluster, more than 1,000 tasks without graphs are one step. A checkpoint with forget_steps=True makes room."
+    return TaskFailed("too_many_steps", f"{reason}. {way_out}", retryable=False)
+
+
+def only_tasks(children: Iterable[object]) -> Iterator[Task]:
+    for child in children:
+        if not isinstance(child, Task):
+            raise TypeError(f"with more than {STEPS_MAX:,} children, each must be a Task, got {child!r:.100}")
+        yield child

@@ -44,8 +44,6 @@ def read(state: AttemptState, key: str) -> Future[Any]:
     step = state.step
     replay = state.replay
     reads = state.key_reads
-    if state.requests.machine_version >= SAFE_DEFAULTS_VERSION:
-        state.key_turns.begin_read(key, step)
     place = blake2b(ascii((key, step and step.id, state.checkpoints.digest())).encode(), digest_size=8).hexdigest()
     # A step that is retried repeats its reads, like one in a new attempt.
     run = place, step.extra_notes.get("retries", 0) if step else 0

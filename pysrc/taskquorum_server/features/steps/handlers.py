@@ -203,7 +203,7 @@ async def call_tasks(call: Call, planning: NodeContext, room: Room) -> None:
     estimator = normalize.CostEstimator(*call.state.task_budget(uuid_bytes(task_id)), planning)
     tasks = estimator.with_estimates([one.task for one in body.calls])
     Allowance().charge_requirements("/calls", tasks)
-    specs = [_child(task, f"/calls/{position}/task") for position, task in enumerate(paced(tasks))]
+    specs = [child_spec(task, new_task_id(), f"/calls/{position}/task") for position, task in enumerate(paced(tasks))]
     steps = [cmd.StepId(one.name, key=one.key, n=one.n) for one in body.calls]
     command = cmd.CallTasks(task_id, body.epoch, body.agent_id, body.generation, steps, specs, reads=body.read_revisions)
     if any(records.entry_of(one, f"/calls/{position}") is not None for position, one in enumerate(body.calls)):
@@ -219,9 +219,9 @@ async def call_tasks(call: Call, planning: NodeContext, room: Room) -> None:
     call.propose_all((command,), on_applied, call.fail)
 
 
-def _child(task: TaskSubmit, where: str) -> cmd.TaskSpec:
+def child_spec(task: TaskSubmit, task_id: str, where: str) -> cmd.TaskSpec:
     _AWAITED.check(task, where)
-    return task_spec(task, new_task_id(), (), where)
+    return task_spec(task, task_id, (), where)
 
 
 def await_steps(call: Call) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 
 from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX
 from taskquorum_server.auth.permissions import LOOKS, SUBMITS, WORKS
-from taskquorum_server.features.steps import graph_calls, handlers, preview, rewind, schema
+from taskquorum_server.features.steps import graph_calls, handlers, maps, preview, rewind, schema
 from taskquorum_server.features.tasks.answers import Retried, TaskState
 from taskquorum_server.http import query
 from taskquorum_server.http.route_table import IDEMPOTENCY, queries, route
@@ -52,6 +52,15 @@ ROUTES: Final = (
         "call_graph", "POST", "/tasks/{id}/steps/graph", graph_calls.call_graph, "Add a graph that the task awaits", "agents",
         {200: schema.StepsChanged}, body=schema.GraphCallBody, body_required=True, body_bytes_max=BATCH_BODY_BYTES_MAX,
         permission=WORKS,
+    ),
+    route(
+        "call_map", "POST", "/tasks/{id}/steps/map", maps.call_map, "Add a page of a long list of children that the task awaits",
+        "agents", {200: schema.StepsChanged}, body=schema.MapCallBody, body_required=True, body_bytes_max=BATCH_BODY_BYTES_MAX,
+        permission=WORKS,
+    ),
+    route(
+        "read_map_results", "POST", "/tasks/{id}/steps/map/results", maps.results, "Read the outcomes of such children",
+        "agents", {200: schema.MapResults}, body=schema.MapResultsBody, body_required=True, permission=LOOKS,
     ),
     route(
         "await_steps", "POST", "/tasks/{id}/steps/await", handlers.await_steps,

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from taskquorum.common.protocol import BATCH_ITEMS_MAX
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, MAP_ITEMS_MAX, MAP_WINDOW
 from taskquorum_server.features.conflicts.schema import ReadRevisions
 from taskquorum_server.features.human_input.answers import Question
 from taskquorum_server.features.human_input.schema import QuestionBody
@@ -183,6 +183,58 @@ class GraphCallBody(Struct, forbid_unknown_fields=True):
     read_revisions: ReadRevisions = {}
 
 
+class MapPage(Struct, forbid_unknown_fields=True):
+    """The tasks from the position `first` on, in a list of `size` tasks. `marks` has 16 bytes for each, which identify it within
+    the list. `continues` is an earlier map of the task, whose children count for the items with the same marks.
+    """
+
+    size: Annotated[int, Meta(ge=1, le=MAP_ITEMS_MAX)]
+    first: Count
+    marks: bytes
+    tasks: Annotated[list[TaskSubmit], Meta(min_length=1, max_length=BATCH_ITEMS_MAX)]
+    continues: StepIdentity | UnsetType = UNSET
+
+
+class MapCall(CallFields, kw_only=True):
+    """A long list of child tasks to await with one step."""
+
+    map: MapPage
+
+
+class MapCallBody(Struct, forbid_unknown_fields=True):
+    """Stores the next page of a map. The last page records the step, and the cluster then creates the children."""
+
+    agent_id: Name
+    epoch: Epoch
+    call: MapCall
+    generation: Count = 0
+    read_revisions: ReadRevisions = {}
+
+
+class MapResultsBody(Struct, forbid_unknown_fields=True):
+    """Names a map, and the items whose outcomes are wanted by their marks of 16 bytes."""
+
+    step: StepIdentity
+    marks: Annotated[bytes, Meta(max_length=16 * MAP_WINDOW)]
+
+
+class MapChild(Struct):
+    """A child that has not completed, or whose result must be read in parts. `status` is null if it does not exist."""
+
+    position: int
+    child_id: str
+    status: str | None
+    error: dict[str, str] | UnsetType = UNSET
+
+
+class MapResults(Struct):
+    """The results for the first marks of a request, up to about 8 MiB. A result is null if `others` lists its position."""
+
+    results: list[Raw]
+    others: list[MapChild]
+    bytes: int
+
+
 class CallBody(Struct, forbid_unknown_fields=True):
     """Adds child tasks whose outcomes are recorded as steps. A call whose step already exists adds no new child."""
 
@@ -299,6 +351,10 @@ class StepShown(Struct):
     """When an answer or a child's outcome arrived. If a sleep was due before, record its end, and then `defer` this step."""
     until_cluster_us: int | UnsetType = UNSET
     child_id: str | UnsetType = UNSET
+    map_size: int | UnsetType = UNSET
+    """The number of children, if the step stands for a long list of them. Their results are not part of the step."""
+    has_links: bool | UnsetType = UNSET
+    """True if links replace parts of the child's result, which must then be read in parts."""
     cost: dict[str, int] | UnsetType = UNSET
     read_revisions: dict[str, int] | UnsetType = UNSET
     kind: EntryKind | UnsetType = UNSET

@@ -459,3 +459,15 @@ class Explanation(Struct):
     candidates: list[Candidate] | None
     pool_problems: list[PoolProblem]
     revision: int
+
+
+class ResultPart(Struct, kw_only=True):
+    """A task's own `result`, or the results of some of its `leaves`. A leaf is null if `nested` has its id, which is then read
+    with `of`.
+    """
+
+    result: Any | UnsetType = UNSET
+    leaves: dict[str, Any] | UnsetType = UNSET
+    nested: dict[str, str] | UnsetType = UNSET
+    next: int | UnsetType = UNSET
+    bytes: int

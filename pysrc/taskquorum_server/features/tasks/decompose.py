@@ -6,13 +6,14 @@ limits for generated graphs.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Annotated, Any, Final, NamedTuple, Protocol
 
 import msgspec
-from msgspec import UNSET, Meta, Raw, Struct
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, DAG_TASKS_MAX
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, DAG_TASKS_MAX, PAYLOAD_BYTES_MAX
+from taskquorum.common.reduce_trees import FAN_IN, parts_within, reducers_by_level
 from taskquorum.errors import InvalidError
 from taskquorum_server.features.documents.templates import PARAMETERS_MAX
 from taskquorum_server.features.tasks.allowance import Allowance
@@ -40,13 +41,13 @@ OVERHEAD_MS: Final = 100
 """The overhead of one additional task: one or two log entries, a poll and the transfer of its inputs."""
 OVERHEAD_SHARE: Final = 20
 """Work is only split into map tasks that each run for at least this many times OVERHEAD_MS."""
-FAN_IN: Final = 8
-"""Maximum number of results that one reduce task combines."""
 GAIN_MIN: Final = 0.15
 """The work is split only if that shortens the predicted makespan by at least this fraction."""
 SLOTS_ASSUMED: Final = 8
 """Number of slots to plan for when no live agent can run the map tasks."""
-ITEMS_MAX: Final = 100_000
+ITEMS_MAX: Final = 1_000_000
+ADDED_BYTES: Final = 64
+"""The size of the fields that a map task gets beside its items."""
 PLANNER_TYPE: Final = "plan"
 
 Size = Annotated[int, Meta(ge=1, le=DAG_TASKS_MAX)]
@@ -83,14 +84,22 @@ class DataflowArgs(Struct, forbid_unknown_fields=True):
     limits: GraphLimits = GraphLimits()
 
 
+class Part(Struct, forbid_unknown_fields=True):
+    """The `count` items of one map task, usually as a reference to a blob."""
+
+    count: Annotated[int, Meta(ge=0, le=1 << 32)]
+    items: Raw
+
+
 class MapReduceArgs(Struct, forbid_unknown_fields=True):
     """Arguments of the map_reduce strategy. Each `map` task gets `{"items": […]}` in its data, and each `reduce` task gets up to
-    eight results as inputs.
+    eight results as inputs. A list that is too large for `items` is sent as `parts`.
     """
 
-    items: Annotated[list[Raw], Meta(max_length=ITEMS_MAX)]
     map: TaskSubmit
     reduce: TaskSubmit
+    items: Annotated[list[Raw], Meta(max_length=ITEMS_MAX)] | UnsetType = UNSET
+    parts: Annotated[list[Part], Meta(max_length=DAG_TASKS_MAX)] = []
     limits: GraphLimits = GraphLimits()
 
 
@@ -205,30 +214,26 @@ def _map_reduce(task: TaskSubmit, tenant: str, pointer: str, context: PlanningCo
     """Splits the items evenly over map tasks, and combines their results with a tree of reduce tasks."""
     args = _arguments(task, MapReduceArgs, pointer, context)
     for name in ("map", "reduce"):
-        if (part := getattr(args, name)).name or part.dependencies or part.id is not UNSET:
+        if (given := getattr(args, name)).name or given.dependencies or given.id is not UNSET:
             raise InvalidError(
                 f"the {name} task cannot set name, id or dependencies, because they are generated. Remove these fields",
                 field=f"{pointer}/{name}",
             )
-    slots, runs = context.runs(tenant, args.map)
-    reduce_ms = expected_ms(args.reduce, context.runs(tenant, args.reduce)[1])[0]
-    whole = whole_ms(args.map, runs, len(args.items))
-    # Each map task gets a copy of the task data. Limit the number of tasks so that the copies together are no larger than a
-    # submitted graph may be.
+    if (args.items is UNSET) != bool(args.parts):
+        raise InvalidError("map_reduce needs either items or parts. Pass the list as items", field=f"{pointer}/items")
     repeated = msgspec.json.encode([args.map, args.reduce])
-    parts_by_size = max(1, BATCH_BODY_BYTES_MAX // len(repeated))
-    parts = part_count(len(args.items), whole, reduce_ms, slots or SLOTS_ASSUMED, min(args.limits.width, parts_by_size))
-    allowance.charge(pointer, parts * len(repeated))
-    reserve(parts * memory_estimate(repeated))
+    parts = args.parts if args.items is UNSET else _parts(args.items, args, len(repeated), tenant, context)
+    allowance.charge(pointer, len(parts) * len(repeated))
+    reserve(len(parts) * memory_estimate(repeated))
     tasks = []
-    for number in paced(range(parts)):
-        items = args.items[len(args.items) * number // parts : len(args.items) * (number + 1) // parts]
-        data = _with_members(args.map.task_data, f"{pointer}/map/task_data", {"items": items, "part": number, "parts": parts})
-        expected = min(args.map.expected_ms * len(items), TEN_YEARS_MS)
+    for number, part in enumerate(paced(parts)):
+        added = {"items": part.items, "part": number, "parts": len(parts)}
+        data = _with_members(args.map.task_data, f"{pointer}/map/task_data", added)
+        expected = min(args.map.expected_ms * part.count, TEN_YEARS_MS)
         # The size hint allows later predictions to scale these tasks' run times by the number of items.
-        tasks.append(_copy(args.map, name=f"map-{number}", task_data=data, size_hint=len(items), expected_ms=expected))
+        tasks.append(_copy(args.map, name=f"map-{number}", task_data=data, size_hint=part.count, expected_ms=expected))
     level = 0
-    names = [part.name for part in tasks]
+    names = [one.name for one in tasks]
     while level == 0 or len(names) > 1:
         above = []
         for number in paced(range(-(-len(names) // FAN_IN))):
@@ -241,6 +246,32 @@ def _map_reduce(task: TaskSubmit, tenant: str, pointer: str, context: PlanningCo
         level = level + 1
         names = above
     return Decomposed(DagSubmit(tasks=tasks), args.limits.limits(), generated=True)
+
+
+def _parts(items: list[Raw], args: MapReduceArgs, repeated_bytes: int, tenant: str, context: PlanningContext) -> list[Part]:
+    """Splits the items evenly, and then each part further until it fits into a task's data."""
+    slots, runs = context.runs(tenant, args.map)
+    reduce_ms = expected_ms(args.reduce, context.runs(tenant, args.reduce)[1])[0]
+    room = PAYLOAD_BYTES_MAX - len(args.map.task_data) - ADDED_BYTES
+    for_size = len(list(_fitting(items, room))) - 1
+    # Each map task gets a copy of the task data. The copies together must be no larger than a submitted graph may be.
+    most = min(parts_within(args.limits.tasks, args.limits.width, args.limits.depth), BATCH_BODY_BYTES_MAX // repeated_bytes)
+    count = part_count(len(items), whole_ms(args.map, runs, len(items)), reduce_ms, slots or SLOTS_ASSUMED, most - for_size)
+    even = (items[len(items) * number // count : len(items) * (number + 1) // count] for number in range(count))
+    return [Part(len(own), Raw(msgspec.json.encode(own))) for share in even for own in _fitting(share, room)]
+
+
+def _fitting(items: list[Raw], room: int) -> Iterator[list[Raw]]:
+    """Yields at least one run of consecutive items, each as long as fits into `room` bytes."""
+    first = 0
+    size = 0
+    for position, item in enumerate(paced(items)):
+        if position > first and size + len(item) + 1 > room:
+            yield items[first:position]
+            first = position
+            size = 0
+        size += len(item) + 1
+    yield items[first:]
 
 
 def whole_ms(task: TaskSubmit, runs: Sequence[tuple[int, int]], items: int) -> int:
@@ -271,14 +302,9 @@ def part_count(items: int, whole_ms: int, reduce_ms: int, slots: int, parts_max:
 
 def makespan_ms(parts: int, whole_ms: int, reduce_ms: int, slots: int) -> float:
     """Predicts the total time of a map and its reduce tree as max(critical path, work / slots), plus an overhead per task."""
-    reducers = 0
-    levels = 0
-    width = parts
-    while levels == 0 or width > 1:
-        width = -(-width // FAN_IN)
-        reducers = reducers + width
-        levels = levels + 1
-    path = whole_ms / parts + levels * reduce_ms
+    levels = reducers_by_level(parts)
+    reducers = sum(levels)
+    path = whole_ms / parts + len(levels) * reduce_ms
     return max(path, (whole_ms + reducers * reduce_ms) / max(1, slots)) + (parts + reducers) * OVERHEAD_MS
 
 

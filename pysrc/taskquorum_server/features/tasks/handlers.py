@@ -175,6 +175,19 @@ def result(call: Call) -> None:
     call.read(lambda: reads.run(call, read, lambda found: call.json(*found)))
 
 
+def result_part(call: Call) -> None:
+    root = uuid_bytes(call.task_id())
+    wanted = uuid_bytes(call.query.get("of", call.task_id()))
+
+    def show(found: tuple[int, bytes | None]) -> None:
+        revision, part = found
+        if part is None:
+            raise ConflictError("the task has no result, or is no descendant. Get the task to see its status", code="no_result")
+        call.json(b'%b,"bytes":%d}' % (part[:-1], len(part)), revision)
+
+    call.read(lambda: reads.run(call, lambda: call.state.result_part(root, wanted, call.query.get("first", 0)), show))
+
+
 def logs(call: Call) -> None:
     """Returns the log lines of one attempt as NDJSON."""
     raw = uuid_bytes(call.task_id())

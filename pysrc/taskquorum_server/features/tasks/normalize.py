@@ -337,9 +337,11 @@ def _predict(specs: Sequence[cmd.TaskSpec], graph: Graph, tenant: str, context: 
 
 def _task_ids(task: TaskSubmit, body: bytes, base: str) -> tuple[str, list[str]]:
     """Validates a task that is not part of a graph, and returns its id and the ids of its dependencies."""
-    if len(body) > BODY_BYTES_MAX:
+    has_large_arguments = task.decompose is not UNSET and len(task.task_data) <= BODY_BYTES_MAX
+    bytes_max = BATCH_BODY_BYTES_MAX if has_large_arguments else BODY_BYTES_MAX
+    if len(body) > bytes_max:
         raise ProblemError(
-            f"the task has {len(body)} bytes, but the limit is {BODY_BYTES_MAX} bytes. Upload large data as a blob "
+            f"the task has {len(body)} bytes, but the limit is {bytes_max} bytes. Upload large data as a blob "
             "(docs/guides/files.md)",
             status=413,
             code="body_too_large",
@@ -441,6 +443,8 @@ def _graph(
     if parent is None:
         parent = cmd.TaskSpec(parent_id, dag.task_type, msgspec.Raw(b"{}"), DEFAULT_RETRY)
     _describe_parent(parent, dag, pointer)
+    if not graph.tasks:
+        parent.dependencies = root_dependencies
     specs = [parent]
     for position, task in enumerate(paced(graph.tasks)):
         where = graph.pointer(position)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, DAG_TASKS_MAX
 from taskquorum_server.auth.permissions import LOOKS, OPERATES, READS, SUBMITS, WORKS, all_tenants, own_tenant
 from taskquorum_server.features.steps import rewind
 from taskquorum_server.features.tasks import (
@@ -111,6 +111,15 @@ ROUTES: Final = (
     route(
         "get_task_result", "GET", "/tasks/{id}/result", handlers.result, "Get the result of a task",
         "tasks", {200: Any}, query=LOCAL, permission=LOOKS,
+    ),
+    route(
+        "get_result_part", "GET", "/tasks/{id}/result/part", handlers.result_part, "Read a result of any size in parts", "tasks",
+        {200: answers.ResultPart}, permission=LOOKS,
+        query=queries(
+            query.uuid("of", "A descendant whose result is wanted instead."),
+            query.integer("first", 0, DAG_TASKS_MAX, "The `next` of the previous part."),
+            query.uuid("input_of", "The task that needs the result, for a token that is limited to its type."),
+        ),
     ),
     route(
         "get_task_logs", "GET", "/tasks/{id}/logs", handlers.logs, "Get the last 64 KiB of an attempt's log", "tasks",

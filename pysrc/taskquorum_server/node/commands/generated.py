@@ -828,3 +828,26 @@ class AccountMemory(Command):
     children_bytes: int = 0
     until_cluster_us: int = 0
     cost: Mapping[str, int] = {}
+
+
+class CallMap(Command):
+    NAME = "call_map"
+    task_id: str
+    epoch: int
+    agent_id: str
+    generation: int
+    step: StepId
+    size: int
+    first: int
+    tasks: Sequence[TaskSpec]
+    entry: Entry | None = None
+    continues: StepId | None = None
+    reads: Mapping[str, int] = {}
+    room: int = 0
+
+
+class AdvanceMap(Command):
+    NAME = "advance_map"
+    task_id: str
+    round: int
+    room: int

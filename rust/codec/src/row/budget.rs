@@ -133,7 +133,21 @@ impl super::TaskRow {
         self.cost.iter().chain(past).chain(self.steps.iter().flat_map(|steps| &steps.spent))
     }
 
-    /// Returns the cost of the task's deleted descendants.
+    /// Returns the part of the task's own cost that its parent's [`TaskRow::deleted_cost`] does not include yet.
+    pub fn unpassed_cost(&self) -> Vec<Amount> {
+        let mut passed = self.map.as_ref().map(|membership| membership.passed_cost.clone()).unwrap_or_default();
+        let rest = self.own_cost().map(|Amount { name, amount }| {
+            let Some(known) = passed.iter_mut().find(|known| known.name == *name) else {
+                return Amount { name: name.clone(), amount: *amount };
+            };
+            let covered = known.amount.min(*amount);
+            known.amount -= covered;
+            Amount { name: name.clone(), amount: amount - covered }
+        });
+        rest.collect()
+    }
+
+    /// Returns the cost of the task's deleted descendants, and that of the ended children of its maps.
     pub fn deleted_cost(&self) -> impl Iterator<Item = &Amount> {
         self.spending.iter().flat_map(|spending| &spending.deleted_cost)
     }

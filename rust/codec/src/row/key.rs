@@ -42,6 +42,11 @@ pub fn step_index(id: TaskId, step: &StepId) -> Vec<u8> {
     key
 }
 
+/// Returns the key of the page of a map that begins with the item at `position`.
+pub fn map_page(id: TaskId, round: u64, position: u32) -> Vec<u8> {
+    [&id.0[..], &[ValueKind::MapPage as u8], &round.to_be_bytes(), &position.to_be_bytes()].concat()
+}
+
 /// Returns the key of a queued signal. Its prefix is [`value`] with [`ValueKind::QueuedSignal`].
 pub fn queued_signal(id: TaskId, sequence: u64) -> Vec<u8> {
     [&id.0[..], &[ValueKind::QueuedSignal as u8], &sequence.to_be_bytes()].concat()

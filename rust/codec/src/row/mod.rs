@@ -28,6 +28,7 @@ mod lease;
 mod live;
 mod lock;
 mod lost_claims;
+mod map;
 mod member;
 mod memory;
 mod negotiation;
@@ -56,11 +57,12 @@ pub use lease::LeaseRow;
 pub use live::{each_live_task, live_ranges};
 pub use lock::{LockHold, LockRow, LockWait};
 pub use lost_claims::LostClaimsRow;
+pub use map::{MapMembership, MapPage, MapRow};
 pub use member::{DrainState, MemberRole, MemberRow, MemberState};
 pub use memory::{MemoryAdmission, MemoryEntries, MemoryWait};
 pub use negotiation::{BidRow, NegotiationRow};
 pub use people::{Dialogue, Heard, OpenQuestion, Question, SignalQueue, SignalRow, WaitPosition};
-pub use shared::{AdmissionBacklogRow, DependentsRow, DirectRow, PendingCancelRow, SharedKind};
+pub use shared::{AdmissionBacklogRow, AwaitedStopRow, DependentsRow, DirectRow, PendingCancelRow, SharedKind};
 pub use step::{
     AskedQuestion, JOURNAL_LABEL, OpenStep, OwnWrites, ReadState, RefusedWrite, STEPS_LABEL, StepIndexRow, StepRow, Steps,
     TrackedRead, VERSION_LABEL,
@@ -401,4 +403,6 @@ pub enum ValueKind {
     CostLimit = 16,
     /// The last checkpoint that the task saved before it read a key. It exists only while `TaskRow::checkpoint_reads` is not empty.
     CheckpointBeforeReads = 17,
+    /// An encoded [`MapPage`], keyed by its round and its position.
+    MapPage = 18,
 }

@@ -51,10 +51,14 @@ pub enum SharedKind {
     BudgetSplit = 84,
     /// A [`super::LostClaimsRow`], keyed by task id.
     LostClaims = 85,
+    /// A [`super::MapRow`], keyed by the parent's id and the round.
+    Map = 86,
+    /// An [`AwaitedStopRow`], keyed by the id of the live task and that of the waiting one.
+    AwaitedStop = 87,
 }
 
 impl SharedKind {
-    pub const ALL: [SharedKind; 22] = [
+    pub const ALL: [SharedKind; 24] = [
         Self::Lease,
         Self::Lock,
         Self::Budget,
@@ -77,6 +81,8 @@ impl SharedKind {
         Self::ConversationUsage,
         Self::BudgetSplit,
         Self::LostClaims,
+        Self::Map,
+        Self::AwaitedStop,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {
@@ -139,3 +145,7 @@ pub struct DirectRow {
     #[prost(message, repeated, tag = "3")]
     pub agents: Vec<DirectAgent>,
 }
+
+/// Records that a task which runs despite a failed dependency waits for another task to stop. Added in machine version 15.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct AwaitedStopRow {}

@@ -83,9 +83,16 @@ pub struct StepRow {
     /// version 13.
     #[prost(bool, tag = "24")]
     pub rewound: bool,
+    /// For the step of a map, the length of its list. `child_id` is then the map's id. Added in machine version 15.
+    #[prost(uint32, tag = "25")]
+    pub map_size: u32,
 }
 
 impl StepRow {
+    pub fn is_map(&self) -> bool {
+        self.map_size > 0
+    }
+
     /// Returns whether the step was recorded by an older SDK, which does not record the kind and order of steps.
     pub fn is_old(&self) -> bool {
         self.kind() == StepKind::Unspecified
@@ -242,6 +249,21 @@ pub struct Steps {
     /// so a write to such a key is still checked. Added in machine version 15.
     #[prost(message, repeated, tag = "32")]
     pub forgotten_reads: Vec<TrackedRead>,
+    /// The value of `calls_ended` when the task last had no open call. Added in machine version 15, like the next fields.
+    #[prost(uint64, tag = "33")]
+    pub calls_before_wait: u64,
+    /// The ids of the first graphs that the task has called since then.
+    #[prost(bytes = "vec", repeated, tag = "34")]
+    pub awaited_graphs: Vec<Vec<u8>>,
+    /// True if retention has deleted a child of one of the task's maps.
+    #[prost(bool, tag = "35")]
+    pub has_lost_children: bool,
+    /// Number of children that the task's maps have created.
+    #[prost(uint64, tag = "36")]
+    pub map_children: u64,
+    /// True if one of those has had children of its own.
+    #[prost(bool, tag = "37")]
+    pub has_deep_maps: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -409,6 +409,15 @@ pub struct TaskRow {
     /// Added in machine version 15.
     #[prost(message, optional, boxed, tag = "222")]
     pub memory: Option<Box<super::MemoryEntries>>,
+    /// Set for the child of a map. Added in machine version 15, like the next fields.
+    #[prost(message, optional, boxed, tag = "223")]
+    pub map: Option<Box<super::MapMembership>>,
+    /// True for an awaited child whose result did not fit into its parent's journal.
+    #[prost(bool, tag = "224")]
+    pub keeps_result: bool,
+    /// True if an optional child has not completed.
+    #[prost(bool, tag = "225")]
+    pub has_failed_options: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -502,6 +511,11 @@ impl TaskRow {
     /// Returns whether the task has been asked to stop but has not ended yet.
     pub fn is_being_cancelled(&self) -> bool {
         self.cancel_requested || self.status() == Status::Cancelling
+    }
+
+    /// For the awaited child `id`, returns the `child_id` that its step has as long as the parent needs it.
+    pub fn id_in_step(&self, id: TaskId) -> TaskId {
+        self.map.as_ref().and_then(|map| TaskId::from_slice(&map.map_id).ok()).unwrap_or(id)
     }
 }
 

@@ -37,5 +37,6 @@ fn a_write_names_its_attempt_only_after_the_upgrade() {
 
 #[test]
 fn the_account_of_memory_waits_for_the_upgrade() {
+    assert!(common::safe_defaults::map_commands().iter().all(|body| body.machine_version() == SAFE_DEFAULTS_VERSION));
     assert_eq!(common::safe_defaults::memory_decision().machine_version(), SAFE_DEFAULTS_VERSION);
 }

@@ -91,6 +91,7 @@ pub fn bodies() -> Vec<Body> {
         vec![super::constraints::confirm_stop(), super::constraints::reset_budget(), super::constraints::delete_task()],
         vec![super::conversations::delete_conversation(), super::customers::update_conversation()],
         vec![super::safe_defaults::memory_decision()],
+        super::safe_defaults::map_commands(),
         vec![Body::ResolveConflict(ResolveConflict {
             tenant: text("default"),
             revision: 2,

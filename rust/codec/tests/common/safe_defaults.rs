@@ -34,6 +34,63 @@ pub fn memory_decision() -> Body {
     Body::AccountMemory(AccountMemory { task_id: id(1), epoch: 2, decision, children_bytes: 3, until_cluster_us: 4, cost })
 }
 
+pub fn map_commands() -> Vec<Body> {
+    let step = Some(StepId { name: text("gather"), key: text("k"), n: 1 });
+    let page = CallMap {
+        task_id: id(1),
+        epoch: 2,
+        agent_id: text("agent"),
+        generation: 3,
+        step: step.clone(),
+        entry: Some(Entry::default()),
+        size: 5,
+        first: 4,
+        tasks: vec![TaskSpec::default()],
+        continues: step,
+        reads: vec![KeyRead::default()],
+        room: 6,
+    };
+    vec![Body::CallMap(page), Body::AdvanceMap(AdvanceMap { task_id: id(1), round: 2, room: 3 })]
+}
+
+fn map_samples() -> [Sample; 4] {
+    let step = Some(StepId::default());
+    let round = MapRow {
+        step,
+        map_id: id(1),
+        epoch: 2,
+        size: 9,
+        stored: 8,
+        started: 7,
+        ended: 6,
+        failed: 5,
+        page: 4,
+        dropped_cluster_us: 3,
+    };
+    let page = MapPage {
+        tasks: vec![TaskSpec::default()],
+        entry: Some(Entry::default()),
+        agent: Some(AgentRow::default()),
+        step: Some(StepId::default()),
+    };
+    let steps = Steps {
+        calls_before_wait: 1,
+        awaited_graphs: vec![id(2)],
+        has_lost_children: true,
+        map_children: 3,
+        has_deep_maps: true,
+        ..Steps::default()
+    };
+    let map = Some(MapMembership { map_id: id(1), round: 2, passed_cost: vec![Amount::default()] }.into());
+    let task = TaskRow { map, steps: Some(steps.into()), keeps_result: true, has_failed_options: true, ..TaskRow::default() };
+    [
+        row_sample("map", round),
+        row_sample("map_page", page),
+        row_sample("task_in_map", task),
+        row_sample("step_map", StepRow { map_size: 1, ..StepRow::default() }),
+    ]
+}
+
 fn task_with_memory_entries() -> TaskRow {
     let admission = Some(MemoryAdmission { revision: 1, children_bytes: 2, last_cluster_us: 3 });
     let wait = Some(MemoryWait { revision: 4, epoch: 5, children_bytes: 6, since_cluster_us: 7 });
@@ -59,7 +116,7 @@ pub fn samples() -> Vec<Sample> {
     let hello = Hello { has_access_control: true, demands_access_control: true, demands_proof: true, ..Hello::default() };
     let spending = Spending { deleted_cost: vec![Amount::default()], ..Spending::default() };
     let peer_sample = |name, body| frame_sample(name, FrameKind::Peer, PeerMessage { body: Some(body) });
-    vec![
+    let others = [
         peer_sample("peer_hello_with_demands", PeerBody::Hello(hello)),
         peer_sample("peer_challenge", PeerBody::Challenge(vec![1; 32])),
         peer_sample("peer_proof", PeerBody::Proof(Proof { tags: vec![vec![2; 32]] })),
@@ -77,5 +134,6 @@ pub fn samples() -> Vec<Sample> {
         row_sample("task_effect_key_marks", TaskRow { effects: Some(effects.into()), ..TaskRow::default() }),
         row_sample("task_outdated_answers", TaskRow { dialogue: Some(dialogue.into()), ..TaskRow::default() }),
         row_sample("step_question_with_change", StepRow { question: Some(question.into()), ..StepRow::default() }),
-    ]
+    ];
+    others.into_iter().chain(map_samples()).collect()
 }

@@ -32,7 +32,7 @@ pub(crate) enum RowForm {
 impl RowForm {
     /// Returns the layout of the row with this key, or `None` if the row holds no user value.
     fn of(cf: Cf, key: &[u8]) -> Option<Self> {
-        const JSON: [ValueKind; 7] = [
+        const JSON: [ValueKind; 8] = [
             ValueKind::Payload,
             ValueKind::Result,
             ValueKind::Checkpoint,
@@ -40,6 +40,7 @@ impl RowForm {
             ValueKind::Otherwise,
             ValueKind::Answers,
             ValueKind::QueuedSignal,
+            ValueKind::MapPage,
         ];
         const DOCUMENTS: [DocumentKind; 2] = [DocumentKind::Template, DocumentKind::Schedule];
         match (cf, key) {

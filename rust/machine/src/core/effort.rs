@@ -56,8 +56,9 @@ impl Effort {
 pub(crate) fn may_be_refused(body: &Body) -> bool {
     let adds_tasks =
         matches!(body, Body::Submit(_) | Body::Expand(_) | Body::Plan(_) | Body::CallTasks(_) | Body::FireSchedule(_));
+    let adds_items = matches!(body, Body::CallMap(_) | Body::AdvanceMap(_));
     let copies_rows = matches!(body, Body::Retry(_) | Body::Fork(_) | Body::Txn(_) | Body::PutKey(_) | Body::DeleteKey(_));
-    adds_tasks || copies_rows
+    adds_tasks || adds_items || copies_rows
 }
 
 impl ApplyContext<'_> {

@@ -20,7 +20,7 @@ pub(super) fn arrow_allowed(from: Option<Status>, to: Status) -> bool {
         None => matches!(to, Blocked | Delayed | Waiting | Ready),
         // A task waits for a dependency again when that dependency is retried.
         Some(Delayed | Waiting | Ready | Assigned | Running | Parked | InputRequired) if to == Blocked => true,
-        Some(Blocked) => matches!(to, Ready | Delayed | Failed | Skipped | Cancelled),
+        Some(Blocked) => matches!(to, Ready | Delayed | Waiting | Failed | Skipped | Cancelled),
         Some(Delayed) => matches!(to, Ready | Delayed | Failed | Cancelled),
         Some(Waiting) => matches!(to, Ready | Completed | Failed | Cancelled),
         Some(Ready) => matches!(to, Ready | Assigned | Delayed | Failed | Cancelled),
@@ -36,8 +36,7 @@ pub(super) fn arrow_allowed(from: Option<Status>, to: Status) -> bool {
         Some(Parked) => matches!(to, Ready | Failed | Cancelled),
         Some(InputRequired) => matches!(to, Ready | Failed | Cancelled),
         // An ended task changes status only when it is retried.
-        Some(Failed | Cancelled) => matches!(to, Blocked | Delayed | Waiting | Ready),
-        Some(Completed | Skipped) => matches!(to, Blocked | Delayed | Ready),
+        Some(Completed | Skipped | Failed | Cancelled) => matches!(to, Blocked | Delayed | Waiting | Ready),
     }
 }
 

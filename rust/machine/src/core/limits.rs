@@ -27,6 +27,15 @@ pub const LIVE_TASKS_MAX: usize = 2_000_000;
 pub const SUBMIT_TASKS_MAX: usize = 10_001;
 /// Maximum number of children of one task, including those added while it runs.
 pub const CHILDREN_MAX: usize = SUBMIT_TASKS_MAX - 1;
+/// Maximum length of a map's list, and of one page of it.
+pub const MAP_ITEMS_MAX: u32 = 1_000_000;
+pub const MAP_PAGE_ITEMS_MAX: usize = 1_000;
+/// Maximum number of live children of one map.
+pub const MAP_WINDOW: u32 = 10_000;
+/// The tasks of at most this many awaited graphs count in their caller's progress. A further graph counts as one child.
+pub const AWAITED_GRAPHS_SHOWN_MAX: usize = 16;
+/// The results of children leave this many bytes of a journal for the task's later steps.
+pub const STEP_BYTES_SPARED: usize = 8 << 20;
 /// Maximum nesting depth of tasks that add child tasks to themselves while running.
 pub const NESTING_MAX: usize = 8;
 /// Maximum nesting depth of awaited child tasks, which stops unbounded recursion.

@@ -181,6 +181,11 @@ impl StateContext<'_> {
         self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
     }
 
+    /// Cleanups run last, losers get a grace period, results can stay with children, and a retry resumes more kinds of tasks.
+    pub(crate) fn knows_maps(&self) -> bool {
+        self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
+    }
+
     pub(crate) fn reports_overdrafts(&self) -> bool {
         self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
     }

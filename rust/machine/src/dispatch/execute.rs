@@ -69,6 +69,8 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command, body: &
         Body::CallTasks(c) => context.call_tasks(c),
         Body::AwaitSteps(c) => context.await_steps(c),
         Body::ForgetSteps(c) => context.forget_steps(c),
+        Body::CallMap(c) => context.call_map(c),
+        Body::AdvanceMap(c) => context.advance_map(c),
         Body::AccountMemory(c) => context.account_memory(c),
         Body::AnswerBudget(c) => context.state.answer_budget(c),
         Body::ResetBudget(c) => context.state.reset_budget(c),

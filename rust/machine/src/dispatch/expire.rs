@@ -2,8 +2,8 @@
 
 use codec::command::{Expire, ExpireReason, ExpiredShared, ExpiredTask};
 use codec::row::{
-    AdmissionBacklogRow, BlobRow, DependentsRow, EventKind, LeaseRow, LockRow, NegotiationRow, PendingCancelRow, QuotaRow,
-    SharedKind, SignalRow, Status, StoppingRow, TaskError,
+    AdmissionBacklogRow, BlobRow, DependentsRow, EventKind, LeaseRow, LockRow, MapRow, NegotiationRow, PendingCancelRow,
+    QuotaRow, SharedKind, SignalRow, Status, StoppingRow, TaskError,
 };
 use codec::{Outcome, TaskId};
 
@@ -52,6 +52,7 @@ impl ApplyContext<'_> {
             SharedKind::AdmissionBacklog if state.is_due::<AdmissionBacklogRow>(name) => self.resume_backlog(name)?,
             SharedKind::Dependents if state.is_due::<DependentsRow>(name) => self.resume_notifying(name)?,
             SharedKind::PendingCancel if state.is_due::<PendingCancelRow>(name) => self.resume_cancel(name)?,
+            SharedKind::Map if state.is_due::<MapRow>(name) => self.delete_dropped_page(name)?,
             SharedKind::Stopping if state.is_due::<StoppingRow>(name) => self.end_stopping(name)?,
             _ => return Ok(false),
         }

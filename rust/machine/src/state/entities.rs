@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use codec::command::ExpiredShared;
 use codec::row::{
-    self, AdmissionBacklogRow, BlobRow, BlobUsageRow, BudgetRow, Cf, ConversationUsageRow, DependentsRow, DirectRow, LeaseRow,
-    LockRow, LostClaimsRow, NegotiationRow, PendingCancelRow, QuotaRow, ReadError, SharedKind, SignalRow, StateRead, StoppingRow,
-    key, row_hash,
+    self, AdmissionBacklogRow, AwaitedStopRow, BlobRow, BlobUsageRow, BudgetRow, Cf, ConversationUsageRow, DependentsRow,
+    DirectRow, LeaseRow, LockRow, LostClaimsRow, MapRow, NegotiationRow, PendingCancelRow, QuotaRow, ReadError, SharedKind,
+    SignalRow, StateRead, StoppingRow, key, row_hash,
 };
 use codec::{Message, Refusal};
 
@@ -141,6 +141,8 @@ entity_tables! {
     pending_cancels: PendingCancelRow = PendingCancel,
     stopping: StoppingRow = Stopping,
     lost_claims: LostClaimsRow = LostClaims,
+    maps: MapRow = Map,
+    awaited_stops: AwaitedStopRow = AwaitedStop,
     direct: DirectRow = Direct,
     blobs: BlobRow = Blob,
     blob_usage: BlobUsageRow = BlobUsage,

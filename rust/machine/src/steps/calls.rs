@@ -11,11 +11,12 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::admission::budget::Funding;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse, refuse_for};
-use crate::core::limits::{CALL_DEPTH_MAX, CHILDREN_MAX};
+use crate::core::limits::{AWAITED_GRAPHS_SHOWN_MAX, CALL_DEPTH_MAX, CHILDREN_MAX, STEP_BYTES_SPARED};
 use crate::core::state_context::StateContext;
 use crate::steps::graph_calls::hash_of_graph;
 use crate::steps::record::{check_entry, check_reads, check_step_id, described, too_many_steps};
 use crate::steps::rows::{has_room, in_state};
+use crate::steps::tolerated_failures::has_failed_options;
 use crate::steps::{dropped_children, effects};
 use crate::tasks::attempts::AttemptRef;
 use crate::tasks::submit::Shape;
@@ -26,8 +27,13 @@ pub(super) fn as_asked(spec: &TaskSpec) -> TaskSpec {
     TaskSpec { id: Vec::new(), predicted_ms: 0, has_priority: false, has_retry: false, cost_estimate: Vec::new(), ..spec.clone() }
 }
 
-fn hash_of(spec: &TaskSpec) -> Vec<u8> {
+pub(super) fn hash_of(spec: &TaskSpec) -> Vec<u8> {
     xxh3_128(&as_asked(spec).encode_to_vec()).to_be_bytes().to_vec()
+}
+
+/// Returns whether an earlier child has nothing left to run again.
+fn is_done(child: &TaskRow) -> bool {
+    status_of(child) == Status::Completed && !(child.is_awaited_graph() && has_failed_options(child))
 }
 
 /// Returns the error to record in the parent's step for a child that did not complete.
@@ -74,8 +80,11 @@ impl ApplyContext<'_> {
             let row = described(in_state(row, StepState::Called), command.entries.get(position));
             let child_id = earlier.unwrap_or(child).to_vec();
             self.open_call(id, before, StepRow { child_id, reads: std::mem::take(&mut reads), ..row })?;
+            if command.is_graph {
+                self.note_awaited_graph(id, earlier.unwrap_or(child))?;
+            }
             match earlier {
-                Some(earlier) if status_of(self.task(earlier)?) == Status::Completed => self.call_ended(earlier)?,
+                Some(earlier) if is_done(self.task(earlier)?) => self.call_ended(earlier)?,
                 Some(earlier) => {
                     self.task(earlier)?.cost_estimate.clone_from(&spec.cost_estimate);
                     self.reopen_ended(earlier)?;
@@ -127,6 +136,20 @@ impl ApplyContext<'_> {
             .iter()
             .enumerate()
             .try_for_each(|(at, entry)| check_entry(&self.state, entry, &format!("/calls/{at}")))?;
+        self.check_awaited(id, specs)?;
+        if command.is_graph {
+            return Ok(vec![self.check_graph_parent(id, command)?]);
+        }
+        let row = self.task(id)?;
+        let (tenant, funding) = (row.tenant.clone(), Funding::of(row));
+        self.state.check_budgets(shape, specs, &tenant, &funding)?;
+        self.state.check_quotas(shape, specs, &tenant)?;
+        self.check_new(shape, specs)
+    }
+
+    /// Checks that the task may await these children.
+    pub(super) fn check_awaited(&mut self, id: TaskId, specs: &[TaskSpec]) -> ApplyResult {
+        let shape = Shape::Added { parent: id };
         if let Some(at) = specs.iter().position(|spec| spec.plans || !spec.dependencies.is_empty()) {
             let detail = "an awaited child has no dependencies: await what it needs, and give it that as data";
             return refuse(Refusal::Invalid, shape.pointer(at) + "/dependencies", detail);
@@ -143,14 +166,7 @@ impl ApplyContext<'_> {
                 format!("calls nest at most {CALL_DEPTH_MAX} deep: call in a loop instead"),
             );
         }
-        if command.is_graph {
-            return Ok(vec![self.check_graph_parent(id, command)?]);
-        }
-        let row = self.task(id)?;
-        let (tenant, funding) = (row.tenant.clone(), Funding::of(row));
-        self.state.check_budgets(shape, specs, &tenant, &funding)?;
-        self.state.check_quotas(shape, specs, &tenant)?;
-        self.check_new(shape, specs)
+        Ok(())
     }
 
     /// Returns whether the step started a child task that has since been deleted. Always false for a fork.
@@ -170,22 +186,48 @@ impl ApplyContext<'_> {
         // Also compare the parent id. A forked task has copies of the original task's steps, which refer to children that belong
         // to the original.
         let same = |row: &TaskRow| status_of(row).ended() && row.body_hash == body_hash && row.parent_id == id.0;
-        let Some(status) = self.find_task(child)?.filter(|edit| same(&edit.row)).map(|edit| status_of(&edit.row)) else {
+        let Some(is_done) = self.find_task(child)?.filter(|edit| same(&edit.row)).map(|edit| is_done(&edit.row)) else {
             return Ok(None);
         };
-        Ok((status == Status::Completed || self.can_reopen(child)?).then_some(child))
+        Ok((is_done || self.can_reopen(child)?).then_some(child))
     }
 
-    fn open_call(&mut self, id: TaskId, before: Option<StepIndexRow>, row: StepRow) -> ApplyResult {
+    pub(super) fn open_call(&mut self, id: TaskId, before: Option<StepIndexRow>, row: StepRow) -> ApplyResult {
         self.check_room_for_row(id, before, 0)?;
-        self.steps_of(id)?.calls_open += 1;
+        let shows_progress = self.state.knows_maps();
+        let steps = self.steps_of(id)?;
+        if shows_progress && steps.calls_open == 0 {
+            steps.calls_before_wait = steps.calls_ended;
+            steps.awaited_graphs.clear();
+        }
+        steps.calls_open += 1;
         self.put_step(id, before, row)
+    }
+
+    fn note_awaited_graph(&mut self, id: TaskId, graph: TaskId) -> ApplyResult {
+        let shows_progress = self.state.knows_maps();
+        let graphs = &mut self.steps_of(id)?.awaited_graphs;
+        if shows_progress && graphs.len() < AWAITED_GRAPHS_SHOWN_MAX {
+            graphs.push(graph.to_vec());
+        }
+        Ok(())
+    }
+
+    pub(super) fn close_call(&mut self, id: TaskId, before: StepIndexRow, outcome: StepRow) -> ApplyResult {
+        self.put_step(id, Some(before), outcome)?;
+        let steps = self.steps_of(id)?;
+        steps.calls_open -= 1;
+        steps.calls_ended += 1;
+        self.wake_for_calls(id)
     }
 
     /// Records the outcome of an awaited child in its parent's step, and wakes the parent if appropriate.
     pub(crate) fn call_ended(&mut self, child: TaskId) -> ApplyResult {
         let (row, state) = self.task_and_state(child)?;
         let (Some(step), Some(parent)) = (row.call.clone(), parent_of(row)) else { return Ok(()) };
+        if let Some(round) = row.map.as_ref().map(|membership| membership.round) {
+            return self.item_ended(parent, child, round);
+        }
         let (error, is_graph) = ((status_of(row) != Status::Completed).then(|| error_of(state, row)), row.join.is_some());
         // Do not record the child's outcome if the parent has ended, or if the parent was cancelled and will run once more to
         // clean up. That last run replays the parent's steps up to the point where it was suspended. If it saw the cancelled
@@ -224,22 +266,23 @@ impl ApplyContext<'_> {
                 None => self.state.written_or_stored(Cf::Value, &key::value(child, ValueKind::Result, 0))?,
             };
             let result = result.unwrap_or_else(|| b"null".to_vec());
-            if !has_room(self.steps_of(parent)?, 0, result.len()) {
+            if self.state.knows_maps() && !has_room(self.steps_of(parent)?, 0, result.len() + STEP_BYTES_SPARED) {
+                let (row, state) = self.task_and_state(child)?;
+                row.keeps_result = true;
+                row.revision = state.revision;
+            } else if !has_room(self.steps_of(parent)?, 0, result.len()) {
                 outcome.error = Some(TaskError { code: "too_many_steps".into(), message: too_many_steps(), retryable: false });
             } else if !is_graph || result != b"null" {
                 outcome.result = result;
             }
         }
         outcome.set_state(if outcome.error.is_some() { StepState::Failed } else { StepState::Completed });
-        self.put_step(parent, Some(before), outcome)?;
-        let steps = self.steps_of(parent)?;
-        steps.calls_open -= 1;
-        steps.calls_ended += 1;
-        self.wake_for_calls(parent)
+        self.close_call(parent, before, outcome)
     }
 
     /// Kills the awaited children of a task that has ended, except those that are already being cancelled.
     pub(crate) fn end_calls(&mut self, id: TaskId) -> ApplyResult {
+        self.drop_rounds(id);
         if self.task(id)?.steps.as_ref().is_none_or(|steps| steps.calls_open == 0) {
             return Ok(());
         }

@@ -10,7 +10,7 @@ use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::budget::Funding;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
-use crate::steps::marks::without_outcome;
+use crate::steps::marks::{to_call_again, without_outcome};
 use crate::tasks::reopen::has_returned;
 use crate::tasks::spec::{row_of, spec_of};
 use crate::tasks::submit::Shape;
@@ -21,6 +21,7 @@ use crate::tasks::task::dependencies_of;
 fn copied(row: StepRow) -> StepRow {
     let row = match row.state() {
         StepState::Called if row.is_old() => without_outcome(row, StepState::Retried),
+        StepState::Called if row.is_map() => StepRow { reopened: true, ..to_call_again(row) },
         StepState::Called | StepState::Asked => StepRow { reopened: true, ..without_outcome(row, StepState::Open) },
         _ => row,
     };
@@ -131,6 +132,7 @@ impl ApplyContext<'_> {
             own_writes: steps.own_writes.clone(),
             reads: steps.reads.clone(),
             forgotten_reads: steps.forgotten_reads.clone(),
+            has_lost_children: steps.has_lost_children,
             ..Steps::default()
         };
         for index in self.all_steps(original_id)? {

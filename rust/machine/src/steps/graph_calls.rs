@@ -57,7 +57,7 @@ impl ApplyContext<'_> {
     }
 
     /// Returns the task's children in the order of their submission, including those that the current command has added.
-    pub(super) fn all_children(&self, id: TaskId) -> ApplyResult<Vec<TaskId>> {
+    pub(crate) fn all_children(&self, id: TaskId) -> ApplyResult<Vec<TaskId>> {
         let prefix = index::by_parent_prefix(id);
         let stored = self.state.view.scan(Cf::Index, &prefix, &prefix, REOPENED_ROWS_MAX)?;
         let mut children: Vec<TaskId> = stored.iter().filter_map(|(key, _)| index::plain_id_at_end(key)).collect();
@@ -68,7 +68,7 @@ impl ApplyContext<'_> {
     }
 
     /// Reads a task without adding it to the working set, which would keep a whole graph in memory.
-    pub(super) fn peek_task(&self, id: TaskId) -> ApplyResult<Option<TaskRow>> {
+    pub(crate) fn peek_task(&self, id: TaskId) -> ApplyResult<Option<TaskRow>> {
         if let Some(edit) = self.tasks.get(&id) {
             return Ok(Some(edit.row.clone()));
         }

@@ -29,9 +29,7 @@ fn has_undelivered_failure(row: &StepRow) -> bool {
 /// step number under which the row will be written.
 pub(super) fn reopened(row: StepRow, number: u32) -> StepRow {
     let mut row = match row.state() {
-        StepState::Failed if !row.child_id.is_empty() => {
-            StepRow { child_id: row.child_id.clone(), reads: row.reads.clone(), ..in_state(row, StepState::Retried) }
-        }
+        StepState::Failed if !row.child_id.is_empty() => to_call_again(row),
         StepState::Failed if row.is_effect => without_outcome(row, StepState::Begun),
         StepState::Failed | StepState::Asked => without_outcome(row, StepState::Open),
         StepState::Completed if has_returned_signal(&row) => without_outcome(row, StepState::Open),
@@ -42,6 +40,12 @@ pub(super) fn reopened(row: StepRow, number: u32) -> StepRow {
         (question.signal_sequence, question.signal_returned) = (0, false);
     }
     StepRow { cancelled_after: None, reopens_at_retry: false, reopened: true, rewound: false, ..row }
+}
+
+/// Resets the row of a call, so that the same call continues the work of its child or map.
+pub(super) fn to_call_again(row: StepRow) -> StepRow {
+    let (child_id, map_size) = (row.child_id.clone(), row.map_size);
+    StepRow { child_id, map_size, ..without_outcome(row, StepState::Retried) }
 }
 
 /// Moves a step's row to an unfinished state, clearing its result and error. The list of keys that the task read before the step
@@ -109,8 +113,10 @@ impl ApplyContext<'_> {
         {
             self.doubt_failed_graph(id, child)?;
         }
-        if record.cancel_child && row.state() == StepState::Called {
-            deferred.cancelled_children.extend(TaskId::from_slice(&row.child_id));
+        match record.cancel_child && row.state() == StepState::Called {
+            true if row.is_map() => deferred.cancelled_maps.push(step.clone()),
+            true => deferred.cancelled_children.extend(TaskId::from_slice(&row.child_id)),
+            false => {}
         }
         if let Some(question) = row.question.as_mut().filter(|question| question.signal_sequence > 0) {
             question.signal_returned = true;

@@ -123,6 +123,7 @@ pub(super) struct Deferred {
     /// queue.
     pub(super) signals: BTreeSet<String>,
     pub(super) cancelled_children: Vec<TaskId>,
+    pub(super) cancelled_maps: Vec<StepId>,
 }
 
 impl ApplyContext<'_> {
@@ -220,6 +221,7 @@ impl ApplyContext<'_> {
             self.close_signals(id)?;
         }
         deferred.signals.iter().try_for_each(|signal| self.match_signals(id, signal))?;
+        deferred.cancelled_maps.iter().try_for_each(|step| self.cancel_map(id, step))?;
         for child in deferred.cancelled_children {
             if !status_of(self.task(child)?).ended() {
                 self.cancel(&Cancel { task_id: child.to_vec(), kill: false, grace_ms: CHILD_GRACE_MS })?;

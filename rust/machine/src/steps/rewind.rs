@@ -16,7 +16,7 @@ use crate::core::limits::KEPT_EFFECTS_LISTED_MAX;
 use crate::core::state_context::StateContext;
 use crate::questions::outdated::is_matched;
 use crate::steps::key_reads::forget_reads_from;
-use crate::steps::marks::{has_returned_signal, reopened, without_outcome};
+use crate::steps::marks::{has_returned_signal, reopened, to_call_again, without_outcome};
 use crate::steps::versions::{forget_hand_backs, unbind_version};
 use crate::tasks::task::status_of;
 
@@ -116,12 +116,16 @@ impl Outline {
     }
 }
 
-/// Returns the steps inside which the step `entry` was called, innermost first.
-fn enclosing<'a>(outlines: &'a [Outline], entry: &'a Outline) -> Vec<&'a Outline> {
+/// Returns the steps inside which these steps were called. Those of the first come first, from the inside out.
+fn enclosing<'a>(outlines: &'a [Outline], entries: &[&'a Outline]) -> Vec<&'a Outline> {
     let mut by_id: BTreeMap<_, _> = outlines.iter().map(|outline| (outline.id.as_ref(), outline)).collect();
-    by_id.remove(&entry.id.as_ref());
-    // Remove each step as it is visited, so that the walk ends even if the parent links form a cycle.
-    std::iter::successors(by_id.remove(&entry.parent.as_ref()), |inner| by_id.remove(&inner.parent.as_ref())).collect()
+    let mut found = Vec::new();
+    for entry in entries {
+        by_id.remove(&entry.id.as_ref());
+        // Remove each step as it is visited, so that the walk ends even if the parent links form a cycle.
+        found.extend(std::iter::successors(by_id.remove(&entry.parent.as_ref()), |inner| by_id.remove(&inner.parent.as_ref())));
+    }
+    found
 }
 
 /// Returns the numbers of the steps to delete when a task is retried from the step `entry`. These are that step itself, all steps
@@ -192,6 +196,24 @@ impl ApplyContext<'_> {
     /// run again. Steps with external side effects are kept and are listed in the returned outcome. `has_returned` is true if the
     /// task's function had returned a result.
     pub(crate) fn rewind(&mut self, id: TaskId, number: u32, has_returned: bool) -> ApplyResult<StepOutcome> {
+        self.rewind_from(id, number, &BTreeSet::new(), has_returned)
+    }
+
+    /// Resets the calls with these numbers, so that they continue their children, and deletes the steps that followed from them.
+    pub(crate) fn rewind_to_calls(&mut self, id: TaskId, numbers: &[u32]) -> ApplyResult<StepOutcome> {
+        let order_of = |number: &u32| Ok((self.step_row(id, *number)?.outcome_order(*number), *number));
+        let first = numbers.iter().map(order_of).collect::<ApplyResult<Vec<_>>>()?.into_iter().min().unwrap_or_default();
+        self.rewind_from(id, first.1, &numbers.iter().copied().collect(), true)
+    }
+
+    /// `continued` has the numbers of the calls that are reset instead of deleted, unless they follow the step `number`.
+    fn rewind_from(
+        &mut self,
+        id: TaskId,
+        number: u32,
+        continued: &BTreeSet<u32>,
+        has_returned: bool,
+    ) -> ApplyResult<StepOutcome> {
         let indexes = if self.task(id)?.steps.is_some() { self.next_generation(id)? } else { Vec::new() };
         let outline_of = |index: StepIndexRow| Ok(Outline::of(index, &self.step_row(id, index.number)?));
         let outlines = indexes.into_iter().map(outline_of).collect::<ApplyResult<Vec<_>>>()?;
@@ -199,8 +221,12 @@ impl ApplyContext<'_> {
             let detail = format!("the task has no step with the number {number}: list its steps for their current numbers");
             return refuse(Refusal::Invalid, "/from_step", detail);
         };
-        let around = enclosing(&outlines, entry);
-        let deleted = numbers_to_delete(&outlines, entry, &around);
+        let mut deleted = numbers_to_delete(&outlines, entry, &enclosing(&outlines, &[entry]));
+        deleted.retain(|other| *other != number || !continued.contains(other));
+        let is_continued =
+            |outline: &&Outline| continued.contains(&outline.index.number) && !deleted.contains(&outline.index.number);
+        let continued: Vec<&Outline> = outlines.iter().filter(is_continued).collect();
+        let around = enclosing(&outlines, &[&[entry][..], &continued].concat());
         let around: BTreeSet<u32> = around.iter().map(|outer| outer.index.number).collect();
         let notes_rewinds = self.state.notes_rewinds();
         let steps = self.steps_of(id)?;
@@ -229,6 +255,10 @@ impl ApplyContext<'_> {
         let mut kept = StepOutcome::default();
         for outline in affected {
             self.rewind_entry(id, outline.index, around.contains(&outline.index.number), &mut kept)?;
+        }
+        for outline in continued {
+            let row = StepRow { reopened: true, ..to_call_again(self.step_row(id, outline.index.number)?) };
+            self.put_step(id, Some(outline.index), row)?;
         }
         let last_kept = outlines.iter().map(|outline| outline.index.number).filter(|number| !deleted.contains(number)).max();
         forget_reads_from(self.steps_of(id)?, last_kept.unwrap_or(0) + 1);
@@ -324,6 +354,9 @@ impl ApplyContext<'_> {
     fn kill_child_of(&mut self, id: TaskId, row: &StepRow) -> ApplyResult {
         if row.state() != StepState::Called || status_of(self.task(id)?).ended() {
             return Ok(());
+        }
+        if let Some(step) = row.id.as_ref().filter(|_| row.is_map()) {
+            self.kill_map(id, step)?;
         }
         self.steps_of(id)?.calls_open -= 1;
         let child = TaskId::from_slice(&row.child_id).unwrap_or_default();

@@ -2,8 +2,8 @@
 //!
 //! * When a dependency ends without completing, each dependent fails, is skipped or runs anyway, according to its own setting. A
 //!   parked dependency keeps its dependents blocked.
-//! * A parent completes as soon as its join is satisfied, and its remaining live children are then killed. It fails only after
-//!   every child has ended, so that cleanup tasks can finish and a failed child can be retried.
+//! * A parent completes as soon as its join is satisfied, and its remaining live children are then cancelled. It fails only
+//!   after every child has ended, so that cleanup tasks can finish and a failed child can be retried.
 //! * The `all` join waits for every child, including optional ones, but only a required child can fail it. The `any` and `quorum`
 //!   joins count completed children and ignore the others.
 //! * A cancelled parent ends immediately. Its running children are asked to stop first, so they may end later. Tasks that a child
@@ -18,7 +18,7 @@ use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
 use crate::core::apply_context::{ApplyContext, ApplyResult};
-use crate::core::limits::DURATION_MS_MAX;
+use crate::core::limits::{CHILD_GRACE_MS, DURATION_MS_MAX};
 use crate::tasks::gang::{GangMembers, gang_of};
 use crate::tasks::last_attempt::deserves_last_attempt;
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
@@ -141,6 +141,7 @@ impl ApplyContext<'_> {
     pub(crate) fn cascade(&mut self) -> ApplyResult {
         while let Some(id) = self.graph.ended.pop_front() {
             self.notify_dependents(id)?;
+            self.notify_cleanups(id)?;
             self.end_gang(id)?;
             self.child_ended(id)?;
             self.end_calls(id)?;
@@ -176,7 +177,7 @@ impl ApplyContext<'_> {
 
     /// Confirms that all of a task's dependencies have ended by recounting them. The running count can be too low, because a
     /// dependency that failed, was retried and ended again is subtracted twice.
-    fn has_no_open_dependency(&mut self, id: TaskId) -> ApplyResult<bool> {
+    pub(super) fn has_no_open_dependency(&mut self, id: TaskId) -> ApplyResult<bool> {
         let runs_anyway = dependency_failure_of(self.task(id)?) == DependencyFailure::Run;
         if !runs_anyway || self.machine.meta().machine_version < COUNTED_ANEW_VERSION {
             return Ok(true);
@@ -205,6 +206,7 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let (revision, knows_steps) = (self.state.revision, self.state.knows_steps());
+        let is_failed_option = part.optional && ended_as != Status::Completed && self.state.knows_maps();
         let row = self.task(parent)?;
         // Ignore a child from one of the parent's earlier attempts. Such a child can still be stopping after the parent has been
         // retried and has added new children.
@@ -215,6 +217,7 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         row.revision = revision;
+        row.has_failed_options |= is_failed_option;
         count_child(row, ended_as, part, 1);
         if status_of(row) != Status::Waiting {
             return Ok(());
@@ -232,7 +235,7 @@ impl ApplyContext<'_> {
             Joined::Reached => {
                 row.assigned_agent_id.clone_from(&row.finished_by);
                 self.end_task(parent, Status::Completed, EventKind::TaskCompleted, "")?;
-                self.cancel_children_now(parent, "parent_completed")
+                self.cancel_losers(parent)
             }
             Joined::Impossible => {
                 let (completed, failed) = (row.children_completed, row.children_failed);
@@ -244,6 +247,32 @@ impl ApplyContext<'_> {
                 self.end_task(parent, Status::Failed, EventKind::TaskFailed, "child_failed")
             }
         }
+    }
+
+    /// Cancels the children that a completed parent has not needed.
+    fn cancel_losers(&mut self, parent: TaskId) -> ApplyResult {
+        if !self.state.knows_maps() {
+            return self.cancel_children_now(parent, "parent_completed");
+        }
+        let command = Cancel { grace_ms: CHILD_GRACE_MS, ..Cancel::default() };
+        self.live_children(parent)?.into_iter().try_for_each(|child| self.cancel_child(child, &command))
+    }
+
+    /// Works like [`ApplyContext::cancel_tree`], unless this command has reached its work limit. A later command then does it.
+    pub(crate) fn cancel_child(&mut self, id: TaskId, command: &Cancel) -> ApplyResult {
+        if !self.has_had_its_portion() {
+            return self.cancel_tree(id, command);
+        }
+        self.cancel_later(id, PendingCancelRow { grace_ms: command.grace_ms, ..PendingCancelRow::default() });
+        Ok(())
+    }
+
+    /// Returns whether the task's graph has completed without it. The graph's result must then no longer change.
+    pub(super) fn has_lost_race(&mut self, id: TaskId) -> ApplyResult<bool> {
+        let row = self.task(id)?;
+        let Some(parent) = parent_of(row).filter(|_| row.call.is_none()) else { return Ok(false) };
+        let is_over = !self.is_live(parent) && self.state.knows_maps();
+        Ok(is_over && self.peek_task(parent)?.is_some_and(|graph| status_of(&graph) == Status::Completed))
     }
 
     /// Returns the task's children that have not ended, in id order, including changes made by the current command.
@@ -307,6 +336,7 @@ impl ApplyContext<'_> {
 
     fn cancel_one(&mut self, id: TaskId, command: &Cancel) -> ApplyResult {
         let grace_until_cluster_us = self.state.cluster_us + command.grace_ms.min(DURATION_MS_MAX) * 1_000;
+        self.drop_rounds(id);
         let row = self.task(id)?;
         let status = status_of(row);
         if command.kill {
@@ -326,20 +356,24 @@ impl ApplyContext<'_> {
     }
 
     /// Returns the number of the task's dependencies that have not ended. If a dependency ended without completing, and the task
-    /// must therefore fail or be skipped, counting stops and that dependency is returned too.
+    /// must therefore fail or be skipped, counting stops and that dependency is returned too. Work that has yet to stop
+    /// around a failed dependency counts as one (see [`super::cleanup_order`]).
     pub(super) fn weigh_dependencies(&mut self, id: TaskId) -> ApplyResult<(u32, Option<Decided>)> {
         let row = self.task(id)?;
         let (policy, dependencies) = (dependency_failure_of(row), dependencies_of(row).collect::<Vec<_>>());
         let mut open = 0;
+        let mut has_failed_one = false;
         for dependency in dependencies {
             let status = status_of(self.task(dependency)?);
+            has_failed_one |= status != Status::Completed;
             match verdict(status, policy) {
                 Verdict::Open => open += 1,
                 Verdict::Done => {}
                 decided => return Ok((open, Some((dependency, status, decided)))),
             }
         }
-        Ok((open, None))
+        let awaits_stop = open == 0 && has_failed_one && self.state.knows_maps() && self.awaits_stop(id)?;
+        Ok((open + u32::from(awaits_stop), None))
     }
 }
 

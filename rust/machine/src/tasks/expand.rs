@@ -169,11 +169,13 @@ impl ApplyContext<'_> {
 
     /// Completes a task whose attempt has completed, unless it must wait for its children or ends as cancelled.
     pub(super) fn attempt_completed(&mut self, id: TaskId, cancelled: bool) -> ApplyResult {
+        let has_lost_race = self.has_lost_race(id)?;
         let row = self.task(id)?;
         end_function(row);
-        if row.cancel_requested || (cancelled && (row.join.is_some() || row.plans)) {
+        if row.cancel_requested || has_lost_race || (cancelled && (row.join.is_some() || row.plans)) {
             // The attempt succeeded, but the task still ends as cancelled. Either this attempt ran only to clean up after a
-            // cancellation, or the task needs child tasks that the cancellation has stopped or prevented.
+            // cancellation, or the task needs child tasks that the cancellation has stopped or prevented, or its graph has
+            // completed without it.
             return self.end_task(id, Status::Cancelled, EventKind::TaskCancelled, "agent_stopped");
         }
         match row.join {

@@ -67,6 +67,11 @@ impl ApplyContext<'_> {
 }
 
 impl Inheritance {
+    /// Returns the values for the children of a map, which are created while their parent waits.
+    pub(crate) fn of_map(parent: TaskId, row: TaskRow, agent: codec::row::AgentRow) -> Self {
+        Self { parent, row, lacks_labels: false, keeps_constraints: true, is_planned: false, agent: agent.into() }
+    }
+
     /// Builds a child's row. The fields that the child does not set itself get its parent's values.
     pub(crate) fn child(&self, spec: &TaskSpec) -> TaskRow {
         let (mut row, parent_row) = (row_of(spec), &self.row);

@@ -5,6 +5,7 @@ pub(crate) mod attempt_log;
 pub(crate) mod attempts;
 mod changed_inputs;
 mod checkpoint;
+mod cleanup_order;
 mod clone;
 pub(crate) mod dag;
 mod deadline;

@@ -16,6 +16,7 @@ use crate::core::apply_context::{ApplyContext, ApplyResult, Stop};
 use crate::core::limits::{REOPENED_ROWS_MAX, STEPS_MAX};
 use crate::steps::rewind::Answers;
 use crate::tasks::dag::{Part, Verdict, count_child, verdict};
+use crate::tasks::requeue::is_empty_graph;
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
 
 /// Returns whether a task is only the parent of a graph. Either it has no function of its own, or its function has returned and
@@ -185,7 +186,7 @@ impl ApplyContext<'_> {
     /// Returns how many dependencies a retried task must wait for. Rejects the retry if a dependency did not complete and is not
     /// being retried, because the task would then fail or be skipped again.
     fn dependencies_to_await(&mut self, id: TaskId, plan: &Reopening) -> ApplyResult<u32> {
-        if plan.opens[&id] == Opens::AsGraph {
+        if plan.opens[&id] == Opens::AsGraph && !is_empty_graph(self.task(id)?) {
             // The parent task of a graph only waits for its children and does not run, so it needs no results from dependencies.
             return Ok(0);
         }
@@ -210,6 +211,8 @@ impl ApplyContext<'_> {
     }
 
     fn open_again(&mut self, id: TaskId, opens: Opens, open_dependencies: u32) -> ApplyResult {
+        let is_empty_graph = is_empty_graph(self.task(id)?);
+        let opens = if is_empty_graph { Opens::AsGraph } else { opens };
         if opens == Opens::Anew {
             self.discard_work(id, Answers::Keep)?;
         }
@@ -224,13 +227,14 @@ impl ApplyContext<'_> {
         self.reset_attempts(id)?;
         let row = self.task(id)?;
         row.open_dependencies = open_dependencies;
+        row.has_failed_options = false;
         row.assigned_agent_id.clear();
         if let Some(edit) = self.tasks.get(&id) {
             self.graph.link(id, &edit.row);
         }
         self.record_event(id, EventKind::TaskRetried, "")?;
         match opens {
-            Opens::AsGraph => self.transition(id, Status::Waiting, EventKind::TaskWaiting, "retried"),
+            Opens::AsGraph if !is_empty_graph => self.transition(id, Status::Waiting, EventKind::TaskWaiting, "retried"),
             _ => self.requeue(id, "retried"),
         }
     }

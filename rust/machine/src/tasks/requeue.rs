@@ -2,12 +2,17 @@
 //! earlier runs of its schedule and for its start time (invariants.md: requeue-keeps-constraints).
 
 use codec::TaskId;
-use codec::row::{EventKind, Status};
+use codec::row::{EventKind, Status, TaskRow};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::steps::rewind::Answers;
 use crate::tasks::dag::{Decided, Verdict};
 use crate::tasks::task::status_of;
+
+/// Returns whether the task is the parent of a graph without tasks, which waits for its dependencies itself.
+pub(super) fn is_empty_graph(row: &TaskRow) -> bool {
+    row.join.is_some() && row.attempts == 0 && !row.dependencies.is_empty()
+}
 
 impl ApplyContext<'_> {
     /// Gives a new task its initial status. If one of its dependencies has already ended without completing, the task may fail or
@@ -17,7 +22,7 @@ impl ApplyContext<'_> {
         let row = self.task(id)?;
         row.open_dependencies = open;
         let (status, kind, reason) = match decided {
-            _ if row.join.is_some() => (Status::Waiting, EventKind::TaskWaiting, ""),
+            _ if row.join.is_some() && open == 0 && decided.is_none() => (Status::Waiting, EventKind::TaskWaiting, ""),
             Some(_) => (Status::Blocked, EventKind::TaskBlocked, ""),
             None => self.next_status(id, "")?,
         };
@@ -32,6 +37,11 @@ impl ApplyContext<'_> {
 
     /// Moves a task as far toward the queue as its constraints allow. Its `open_dependencies` must be up to date.
     pub(crate) fn requeue(&mut self, id: TaskId, reason: &str) -> ApplyResult {
+        let row = self.task(id)?;
+        if is_empty_graph(row) && row.open_dependencies == 0 {
+            self.transition(id, Status::Waiting, EventKind::TaskWaiting, reason)?;
+            return self.decide_join(id, "");
+        }
         match self.next_status(id, reason)? {
             (Status::Ready, ..) => self.make_ready(id, reason),
             (Status::Blocked, ..) if status_of(self.task(id)?) == Status::Blocked => Ok(()),

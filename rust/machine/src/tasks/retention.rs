@@ -148,7 +148,7 @@ impl DeletedCosts {
     /// Call this for a task's children before the task.
     fn pass_on(&mut self, id: TaskId, row: &TaskRow) {
         let (_, mut amounts) = self.by_parent.remove(&id).unwrap_or_default();
-        amounts.extend(row.own_cost().chain(row.deleted_cost()).cloned());
+        amounts.extend(row.unpassed_cost().into_iter().chain(row.deleted_cost().cloned()));
         if let Some(parent) = parent_of(row).filter(|_| !amounts.is_empty()) {
             let (_, sums) = self.by_parent.entry(parent).or_insert((row.submit_revision, Vec::new()));
             add_amounts(sums, &amounts);
@@ -409,14 +409,15 @@ impl Machine {
     }
 
     /// Returns whether an ended task must be kept because the result of a live or needed ancestor is assembled from it. This is not
-    /// the case for a child that its parent awaited as a step, because the child's result is copied into that step. The exception
-    /// is a child that is itself a graph, which is needed for as long as the step exists.
+    /// the case for a child that its parent awaited as a step, if the child's result is copied into that step. A graph, the
+    /// child of a map and a child that keeps its result are needed for as long as the step exists.
     pub(super) fn is_part_of_result(&self, get: &GetRow<'_>, id: TaskId, row: &TaskRow) -> Result<bool, ReadError> {
         let (mut id, mut row) = (id, Cow::Borrowed(row));
         for _ in 0..=CALL_DEPTH_MAX + NESTING_MAX {
             let Some(parent) = parent_of(&row) else { break };
+            let is_copied = row.join.is_none() && row.map.is_none() && !row.keeps_result;
             if let Some(step) = &row.call
-                && (row.join.is_none() || child_of_step(get, parent, step)? != Some(id))
+                && (is_copied || child_of_step(get, parent, step)? != Some(row.id_in_step(id)))
             {
                 break;
             }
@@ -507,6 +508,7 @@ impl ApplyContext<'_> {
         let mut stored = StoredTasks::read(state, ids.clone())?;
         let mut forgotten = Vec::with_capacity(ids.len());
         let mut costs = DeletedCosts::default();
+        let mut map_parents = std::collections::BTreeSet::new();
         for id in ids {
             let Some(value) = stored.take(id) else { continue };
             let mut row = TaskRow::default();
@@ -523,13 +525,25 @@ impl ApplyContext<'_> {
                 costs.pass_on(id, &row);
             }
             state.forget_lost_claims(id);
+            if let (Some(parent), Some(step), Some(_)) = (parent_of(&row), &row.call, &row.map)
+                && !map_parents.contains(&parent)
+                && child_of_step(&|cf, key| state.view.get(cf, key), parent, step)? == Some(row.id_in_step(id))
+            {
+                map_parents.insert(parent);
+            }
             state.events.push_task(EventKind::TaskForgotten, id, named_agent(&row), &row);
             forgotten.push(ForgottenTask::new(id, &row, value, state.kinds.of(&row)));
         }
         if !costs.by_parent.is_empty() {
             forgotten.iter().for_each(|task| drop(costs.by_parent.remove(&task.id)));
         }
+        if !map_parents.is_empty() {
+            forgotten.iter().for_each(|task| _ = map_parents.remove(&task.id));
+        }
         self.tasks.forget(forgotten);
+        for parent in map_parents {
+            self.steps_of(parent)?.has_lost_children = true;
+        }
         self.keep_deleted_costs(costs)
     }
 

@@ -1,7 +1,7 @@
 //! Makes a task's descendants expire together with it, because its result, its cost and its retry need them.
 //!
 //! A root is deleted before its descendants, so that nobody sees it without them. A child whose step its parent has forgotten
-//! expires by itself. Under a limit on count or size, so does a called child of a completed task, which has a copy of its result.
+//! expires by itself. Under a limit on count or size, so does a called child of a completed task, whose function has used its result.
 //! Such a child is deleted after its descendants, so that each of them can pass its cost on to the next task above.
 
 use std::collections::VecDeque;
@@ -91,9 +91,12 @@ impl Machine {
         let row = stored_task(rows, id)?.unwrap_or_default();
         let parent = stored_parent(rows, &row)?;
         let is_over_limit = row.completed_wall_us >= expired_before_us;
+        let goes_first = is_over_limit && row.join.is_none() && !row.keeps_result;
         let belongs_to_parent = match (&parent, &row.call) {
-            (Some((_, above)), Some(_)) if is_over_limit && above.status() == Status::Completed && row.join.is_none() => false,
-            (Some((parent, _)), Some(step)) => child_of_step(&|cf, key| rows.get(cf, key), *parent, step)? == Some(id),
+            (Some((_, above)), Some(_)) if goes_first && above.status() == Status::Completed => false,
+            (Some((parent, _)), Some(step)) => {
+                child_of_step(&|cf, key| rows.get(cf, key), *parent, step)? == Some(row.id_in_step(id))
+            }
             _ => parent.is_some(),
         };
         if !self.is_forgettable(rows, id, &row)? || (belongs_to_parent && self.has_live_ancestor(rows, &row)?) {

@@ -6,23 +6,30 @@ use codec::{Outcome, Refusal, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::questions::outdated::DATA_CHANGED;
+use crate::steps::tolerated_failures::has_failed_options;
 use crate::tasks::dag::{Part, Verdict, count_child, verdict};
 use crate::tasks::reopen::{has_returned, is_graph};
 use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, status_of};
 
 impl ApplyContext<'_> {
     /// Retries a parked or failed task with a fresh set of attempts. Retrying an ended graph, or one of its tasks, resumes the
-    /// graph.
+    /// graph. A cancelled task resumes, and a completed one runs the children again whose failure it has tolerated.
     pub(crate) fn retry(&mut self, command: &Retry) -> ApplyResult<Outcome> {
         let (id, _) = self.named_task(&command.task_id)?;
-        if command.from_step == 0 {
-            let has_failed = self.state.keeps_constraints() && status_of(self.task(id)?) == Status::Failed;
-            let graph = self.ended_graph_of(id)?.or(has_failed.then_some(id));
-            return self.run_again(id, graph, command);
+        let may_have_tolerated =
+            command.from_step == 0 && self.state.knows_maps() && status_of(self.task(id)?) == Status::Completed;
+        let tolerated = if may_have_tolerated { self.tolerated_calls(id)? } else { Vec::new() };
+        if command.from_step == 0 && tolerated.is_empty() {
+            let root = self.root_to_resume(id)?;
+            return self.run_again(id, root, command);
         }
         self.check_rewind(id)?;
         let returned = has_returned(self.task(id)?);
-        let kept = self.rewind(id, command.from_step, returned)?;
+        let kept = if tolerated.is_empty() {
+            self.rewind(id, command.from_step, returned)?
+        } else {
+            self.rewind_to_calls(id, &tolerated)?
+        };
         // Clear the result size, because the task's function will run again. A task with children and a result would be treated
         // as only waiting for those children.
         self.task(id)?.result_bytes = 0;
@@ -31,6 +38,21 @@ impl ApplyContext<'_> {
         let outcome = self.run_again(id, root, command)?;
         self.queue_replacement(id, command.replacement.as_ref())?;
         Ok(Outcome { step: Some(kept.into()), ..outcome })
+    }
+
+    /// Returns the outermost ended task that a retry without a step makes live again, if there is one.
+    fn root_to_resume(&mut self, id: TaskId) -> ApplyResult<Option<TaskId>> {
+        let graph = self.ended_graph_of(id)?;
+        let (row, state) = self.task_and_state(id)?;
+        let is_resumable = match status_of(row) {
+            Status::Failed => state.keeps_constraints(),
+            Status::Cancelled => state.knows_maps(),
+            _ => has_failed_options(row),
+        };
+        if status_of(row) == Status::Cancelled && is_resumable && graph.is_none() {
+            self.check_no_cleanup(id)?;
+        }
+        Ok(graph.or(is_resumable.then_some(id)))
     }
 
     /// Rejects a task that cannot be retried from an earlier step.

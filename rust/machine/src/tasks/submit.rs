@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use codec::command::{JoinPolicy, Sharing, Submit, TaskSpec};
-use codec::row::{Cf, OrderedRun, TaskRow, index};
+use codec::row::{Cf, OrderedRun, Status, TaskRow, index};
 use codec::{Message, Outcome, Refusal, TaskId};
 
 use crate::admission::budget::Funding;
@@ -11,6 +11,7 @@ use crate::admission::claims;
 use crate::cluster::shares::Stock;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse, refuse_for};
 use crate::core::limits;
+use crate::core::state_context::StateContext;
 use crate::tasks::spec::row_of;
 use crate::tasks::task::{label_bytes, parent_of, status_of};
 
@@ -58,7 +59,7 @@ impl ApplyContext<'_> {
         if let Some(outcome) = self.state.replay_of_key(&command.tenant, &command.idempotency_key, &command.body_hash)? {
             return Ok(outcome);
         }
-        let ids = check_shape(command, self.state.allows_empty_graphs())?;
+        let ids = check_shape(command, &self.state)?;
         if let Some(outcome) = self.replay_of_id(command, ids[0])? {
             return Ok(outcome);
         }
@@ -107,7 +108,7 @@ impl ApplyContext<'_> {
         for (position, (spec, id)) in command.tasks.iter().zip(&ids).enumerate() {
             self.check_window(*id, spec, &Shape::of(command).pointer(position))?;
         }
-        if first.join.is_some() && ids.len() == 1 {
+        if first.join.is_some() && ids.len() == 1 && status_of(self.task(ids[0])?) == Status::Waiting {
             self.decide_join(ids[0], "")?;
         }
         self.cascade()?;
@@ -272,8 +273,8 @@ impl ApplyContext<'_> {
     }
 }
 
-/// Performs the checks on a submission that need no state, and returns the task ids in order.
-fn check_shape(command: &Submit, may_be_empty: bool) -> ApplyResult<Vec<TaskId>> {
+/// Performs the checks on a submission that need no rows, and returns the task ids in order.
+fn check_shape(command: &Submit, state: &StateContext<'_>) -> ApplyResult<Vec<TaskId>> {
     let invalid =
         |position, field: &str, detail: String| refuse(Refusal::Invalid, Shape::of(command).pointer(position) + field, detail);
     if command.tasks.len() > limits::SUBMIT_TASKS_MAX {
@@ -286,13 +287,14 @@ fn check_shape(command: &Submit, may_be_empty: bool) -> ApplyResult<Vec<TaskId>>
     if let Some(join) = &first.join {
         let children = command.tasks.len() - 1;
         let quorum = join.policy == JoinPolicy::Quorum as i32;
-        if children == 0 && !(may_be_empty && join.policy == JoinPolicy::All as i32) {
+        if children == 0 && !(state.allows_empty_graphs() && join.policy == JoinPolicy::All as i32) {
             return invalid(0, "/tasks", "a DAG has at least one task".into());
         }
         if JoinPolicy::try_from(join.policy).is_err() || (quorum && !(1..=children).contains(&(join.count as usize))) {
             return invalid(0, "/join", format!("a quorum is from 1 to {children}"));
         }
-        if !first.dependencies.is_empty() {
+        // A graph without tasks has no first tasks that could wait in its place.
+        if !first.dependencies.is_empty() && !(children == 0 && state.knows_maps()) {
             return invalid(0, "/dependencies", "the parent of a DAG has no dependencies".into());
         }
     }

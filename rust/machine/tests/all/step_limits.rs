@@ -75,7 +75,7 @@ fn a_task_at_the_step_limit_can_continue_after_discarding_its_steps() {
     cluster.check();
 }
 
-/// A child's completion cannot be rejected, so a result that does not fit is recorded as an error in the parent.
+/// A child's completion cannot be rejected, so a result that does not fit stays with the child.
 #[test]
 fn step_results_are_limited_individually_and_in_total() {
     let mut cluster = holding();
@@ -88,7 +88,7 @@ fn step_results_are_limited_individually_and_in_total() {
     let (task_id, result) = (id(2).to_vec(), vec![b'1'; STEP_RESULT_BYTES_MAX]);
     cluster.run(vec![Body::Complete(Complete { task_id, epoch: 1, agent_id: "a".into(), result, ..Complete::default() })]);
     let (_, last) = common::steps::rows_of(&cluster, id(1)).pop().expect("a step");
-    assert_eq!(last.error.expect("an error").code, "too_many_steps");
+    assert_eq!((last.state(), last.result.len(), last.child_id), (StepState::Completed, 0, id(2).to_vec()));
 }
 
 #[test]

@@ -79,6 +79,12 @@ pub(super) fn write(out: &mut Vec<u8>, body: &Body) {
         Body::CallTasks(c) => super::step::call_tasks(&mut object, c),
         Body::AwaitSteps(c) => super::step::await_steps(&mut object, c),
         Body::ForgetSteps(c) => attempt(&mut object, &c.task_id, c.epoch, &c.agent_id),
+        Body::CallMap(c) => {
+            attempt(&mut object, &c.task_id, c.epoch, &c.agent_id);
+            object.number("size", c.size.into());
+            object.number("first", c.first.into());
+        }
+        Body::AdvanceMap(c) => object.id("task_id", &c.task_id),
         Body::AccountMemory(c) => {
             object.id("task_id", &c.task_id);
             object.number("epoch", c.epoch.into());

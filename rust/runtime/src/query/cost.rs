@@ -68,22 +68,32 @@ pub fn task_cost(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     cost_of_at_most(rows, id, limits::COST_TASKS_MAX)
 }
 
+/// Returns the number of the children of the task's maps, if its own row has their whole cost. They are its last children.
+fn summed_children(task: &TaskRow) -> Option<u64> {
+    task.steps.as_ref().filter(|steps| steps.calls_open == 0 && !steps.has_deep_maps).map(|steps| steps.map_children)
+}
+
 fn cost_of_at_most(rows: &dyn StateRead, id: TaskId, tasks_max: u64) -> Result<Option<Vec<u8>>> {
     let Some(task) = task_row(rows, id)? else { return Ok(None) };
     let mut own = Sums::new();
     let mut is_complete = add_cost(&mut own, &task);
-    let (mut total, mut tasks, mut parents) = (own.clone(), 1, vec![id]);
+    let (mut total, mut tasks, mut parents) = (own.clone(), 1, vec![(id, summed_children(&task))]);
+    let mut unread = 0;
     is_complete &= add_amounts(&mut total, task.deleted_cost());
-    while let Some(parent) = parents.pop() {
+    while let Some((parent, summed)) = parents.pop() {
         let mut is_full = false;
         each_child(rows, parent, None, |child, row| {
+            if let Some(count) = summed.filter(|_| row.map.is_some()) {
+                unread += count;
+                return Ok(false);
+            }
             is_full = tasks >= tasks_max;
             // Check the child's tenant. Its original parent may have been deleted, and this task may belong to another tenant
             // that reused the id.
             if !is_full && row.tenant == task.tenant {
-                is_complete &= add_amounts(&mut total, row.own_cost().chain(row.deleted_cost()));
+                is_complete &= add_amounts(&mut total, row.unpassed_cost().iter().chain(row.deleted_cost()));
                 // Only a task that has run or is a graph can have children.
-                parents.extend((row.attempts > 0 || row.join.is_some()).then_some(child));
+                parents.extend((row.attempts > 0 || row.join.is_some()).then(|| (child, summed_children(&row))));
             }
             tasks += u64::from(!is_full);
             Ok(!is_full)
@@ -99,7 +109,7 @@ fn cost_of_at_most(rows: &dyn StateRead, id: TaskId, tasks_max: u64) -> Result<O
     object.text("currency", &currency(rows)?.0);
     write_sums(object.value("total"), &total);
     write_sums(object.value("own"), &own);
-    object.number("tasks", tasks);
+    object.number("tasks", tasks + unread);
     object.boolean("complete", is_complete);
     if task.has_max_cost() {
         units(object.value("max_cost"), &find_budget(rows, &task.tenant, &BudgetId::of_task(id))?);

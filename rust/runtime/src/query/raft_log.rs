@@ -248,6 +248,8 @@ mod tests {
             Body::UpdateConversation(codec::command::UpdateConversation::default()),
             Body::ResetBudget(codec::command::ResetBudget::default()),
             Body::AccountMemory(codec::command::AccountMemory::default()),
+            Body::CallMap(codec::command::CallMap::default()),
+            Body::AdvanceMap(codec::command::AdvanceMap::default()),
             Body::SkipTime(SkipTime::default()),
             Body::SignalTask(SignalTask::default()),
             Body::Fork(Fork::default()),

@@ -96,19 +96,60 @@ fn write_completed(
     Ok((out, ids.len()))
 }
 
+/// The result of a completed task, as JSON.
+pub(super) struct Assembled {
+    pub(super) json: Vec<u8>,
+    /// True if a link replaces the result of a leaf, at any depth. [`result_part`] reads such a result whole.
+    pub(super) has_links: bool,
+}
+
+pub(super) fn of_task(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<Option<Vec<u8>>> {
+    Ok(assembled(rows, id, task)?.map(|result| result.json))
+}
+
 /// Returns the result of a completed task.
 ///
 /// For a parent without its own result, this is an object with the result of each leaf, keyed by the leaf's name or else its id.
 /// A leaf is a child that no other child depends on.
-pub(super) fn of_task(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<Option<Vec<u8>>> {
+pub(super) fn assembled(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<Option<Assembled>> {
     if task.status() != Status::Completed {
         // A task that is waiting for its children may already have stored a result, but that result is not final.
         return Ok(None);
     }
     let own = task.value(rows, id, ValueKind::Result)?;
-    if task.join.is_none() || own.as_ref().is_some_and(|json| json != b"null") {
-        return Ok(own);
+    if is_own_result(task, own.as_deref()) {
+        return Ok(own.map(|json| Assembled { json, has_links: false }));
     }
+    let mut json = Vec::new();
+    let mut has_links = false;
+    let mut object = Object::new(&mut json);
+    // The agents of earlier releases cannot follow a link in the result of an awaited graph.
+    let mut room = if task.is_awaited_graph() { limits::PAGE_BYTES_MAX } else { limits::INLINE_BYTES_MAX };
+    for leaf in &leaves(rows, id, task)? {
+        match inline(rows, leaf, &mut room)? {
+            Inline::Here(json) => object.raw_or_null(&leaf.label, json.as_deref()),
+            Inline::WithLinks(json) => {
+                object.raw(&leaf.label, &json);
+                has_links = true;
+            }
+            Inline::Elsewhere => {
+                let mut reference = Object::new(object.value(&leaf.label));
+                reference_fields(&mut reference, leaf.id, Some(leaf.status));
+                reference.text("href", &href(leaf.id));
+                reference.end();
+                has_links = true;
+            }
+        }
+    }
+    object.end();
+    Ok(Some(Assembled { json, has_links }))
+}
+
+fn is_own_result(task: &TaskRow, own: Option<&[u8]>) -> bool {
+    task.join.is_none() || own.is_some_and(|json| json != b"null")
+}
+
+fn leaves(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<Vec<Source>> {
     let (mut members, mut inner) = (Vec::new(), BTreeSet::new());
     each_child(rows, id, None, |child_id, child| {
         // Skip the children that earlier attempts added, because those were cancelled. Also skip children whose only job was to
@@ -119,25 +160,70 @@ pub(super) fn of_task(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Resul
         }
         Ok(true)
     })?;
-    let mut out = Vec::new();
-    let mut object = Object::new(&mut out);
-    // The caller of an awaited graph gets this object as a step's result, and has no client with which to follow a link.
-    let mut room = if task.is_awaited_graph() { limits::PAGE_BYTES_MAX } else { limits::INLINE_BYTES_MAX };
     members.retain(|member| !inner.contains(&member.id));
     make_labels_unique(members.iter_mut().collect());
-    for leaf in &members {
-        match inline(rows, leaf, &mut room)? {
-            Inline::Here(json) => object.raw_or_null(&leaf.label, json.as_deref()),
-            Inline::Elsewhere => {
-                let mut reference = Object::new(object.value(&leaf.label));
-                reference_fields(&mut reference, leaf.id, Some(leaf.status));
-                reference.text("href", &href(leaf.id));
-                reference.end();
-            }
-        }
+    Ok(members)
+}
+
+/// Returns a part of the result of the task `id`, which is `root` or one of its descendants, or `None` if it has no result.
+///
+/// A task's own result is `result`. Otherwise `leaves` has the results from the leaf at `first` on, and `next` is the position
+/// of the next part. A leaf that is too large is null there, and `nested` has its id.
+///
+/// # Errors
+/// Fails if the state cannot be read.
+pub fn result_part(rows: &dyn StateRead, root: TaskId, id: TaskId, first: usize) -> Result<Option<Vec<u8>>> {
+    let Some(task) = task_row(rows, id)?.filter(|task| task.status() == Status::Completed) else { return Ok(None) };
+    if !is_in_tree(rows, root, id, &task)? {
+        return Ok(None);
     }
-    object.end();
+    let mut out = Vec::new();
+    let mut part = Object::new(&mut out);
+    let own = task.value(rows, id, ValueKind::Result)?;
+    if is_own_result(&task, own.as_deref()) {
+        part.raw_or_null("result", own.as_deref());
+    } else {
+        write_leaves(&mut part, rows, &leaves(rows, id, &task)?, first)?;
+    }
+    part.end();
     Ok(Some(out))
+}
+
+fn is_in_tree(rows: &dyn StateRead, root: TaskId, mut id: TaskId, task: &TaskRow) -> Result<bool> {
+    let mut row = task.clone();
+    while id != root {
+        let Ok(parent) = TaskId::from_slice(&row.parent_id) else { return Ok(false) };
+        // A newer task can have the id of a deleted parent, even in another tenant.
+        let Some(above) = task_row(rows, parent)?.filter(|above| above.submit_revision <= row.submit_revision) else {
+            return Ok(false);
+        };
+        (id, row) = (parent, above);
+    }
+    Ok(true)
+}
+
+fn write_leaves(part: &mut Object<'_>, rows: &dyn StateRead, leaves: &[Source], first: usize) -> Result<()> {
+    let mut room = limits::PAGE_BYTES_MAX;
+    let mut nested = Vec::new();
+    let mut next = first;
+    let mut values = Object::new(part.value("leaves"));
+    while let Some(leaf) = leaves.get(next).filter(|_| room >= limits::PAGE_BYTES_MAX / 2) {
+        if let Inline::Here(json) = inline(rows, leaf, &mut room)? {
+            values.raw_or_null(&leaf.label, json.as_deref());
+        } else {
+            values.null(&leaf.label);
+            nested.push(leaf);
+        }
+        next += 1;
+    }
+    values.end();
+    let mut ids = Object::new(part.value("nested"));
+    nested.iter().for_each(|leaf| ids.id(&leaf.label, &leaf.id.0));
+    ids.end();
+    if next < leaves.len() {
+        part.number("next", next as u64);
+    }
+    Ok(())
 }
 
 /// Writes `inputs`: one `{task_id, status, result | href}` object per dependency, keyed as [`make_labels_unique`] describes.
@@ -187,7 +273,7 @@ fn input(
     reference_fields(&mut out, id, Some(source.status));
     match value {
         Inline::Here(json) => out.raw_or_null("result", json.as_deref()),
-        Inline::Elsewhere => out.text("href", &href(id)),
+        Inline::WithLinks(_) | Inline::Elsewhere => out.text("href", &href(id)),
     }
     out.end();
     Ok(())
@@ -195,6 +281,7 @@ fn input(
 
 enum Inline {
     Here(Option<Vec<u8>>),
+    WithLinks(Vec<u8>),
     /// The result does not fit into the remaining space of the response, so a link is written instead.
     Elsewhere,
 }
@@ -221,17 +308,22 @@ fn inline(rows: &dyn StateRead, source: &Source, room: &mut usize) -> Result<Inl
     if source.result_bytes > *room {
         return Ok(Inline::Elsewhere);
     }
-    let json = match source.status {
-        Status::Completed if source.is_parent => task_result(rows, source.id)?.json,
-        Status::Completed => task_value(rows, source.id, ValueKind::Result)?,
+    let result = match source.status {
+        Status::Completed if source.is_parent => {
+            task_row(rows, source.id)?.map(|task| assembled(rows, source.id, &task)).transpose()?.flatten()
+        }
+        Status::Completed => task_value(rows, source.id, ValueKind::Result)?.map(|json| Assembled { json, has_links: false }),
         _ => None,
     };
-    let bytes = json.as_ref().map_or(0, Vec::len);
+    let bytes = result.as_ref().map_or(0, |result| result.json.len());
     if bytes > *room {
         return Ok(Inline::Elsewhere);
     }
     *room -= bytes;
-    Ok(Inline::Here(json))
+    Ok(match result {
+        Some(Assembled { json, has_links: true }) => Inline::WithLinks(json),
+        whole => Inline::Here(whole.map(|result| result.json)),
+    })
 }
 
 fn reference_fields(object: &mut Object<'_>, id: TaskId, status: Option<Status>) {

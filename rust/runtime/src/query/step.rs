@@ -6,7 +6,7 @@ use codec::row::{self, Cf, ReadState, StateRead, Status, StepRow, TaskRow, Track
 
 use super::commands::attempt;
 use super::json::{self, Object};
-use super::result::task_result;
+use super::result::assembled;
 use super::task::amounts;
 use super::{Result, limits, meta, people, task_row, task_value};
 
@@ -126,7 +126,11 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, number: u32, step: &StepRow) -
     }
     match (step.state(), child) {
         (StepState::Completed, Some(child)) if step.result.is_empty() => {
-            object.raw_or_null("result", task_result(rows, child)?.json.as_deref());
+            let result = task_row(rows, child)?.map(|row| assembled(rows, child, &row)).transpose()?.flatten();
+            object.raw_or_null("result", result.as_ref().map(|result| &result.json[..]));
+            if result.is_some_and(|result| result.has_links) {
+                object.boolean("has_links", true);
+            }
         }
         (StepState::Completed, _) => object.raw("result", &step.result),
         (StepState::Sleeping, _) => object.number("until_cluster_us", step.until_cluster_us),
@@ -141,7 +145,9 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, number: u32, step: &StepRow) -
         }
         out.end();
     }
-    if child.is_some() {
+    if step.is_map() {
+        object.number("map_size", step.map_size.into());
+    } else if child.is_some() {
         object.id("child_id", &step.child_id);
     }
     if !step.cost.is_empty() {

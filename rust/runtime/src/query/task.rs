@@ -271,7 +271,7 @@ fn result_fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task
             out.end();
         }
     }
-    object.decimal("progress", progress_bp(task), 4);
+    object.decimal("progress", progress_bp(rows, id, task)?, 4);
     object.text_or_null("progress_message", &task.progress_message);
     amounts(object.value("cost"), &task.cost);
     if detail == Detail::Full {
@@ -282,19 +282,22 @@ fn result_fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task
     Ok(())
 }
 
-/// Returns the progress that the task has reported, or, once it only waits for its children, their share that has completed.
-fn progress_bp(task: &TaskRow) -> u64 {
+/// Returns the progress that the task has reported, or else the share of its children that are done.
+fn progress_bp(rows: &dyn StateRead, id: TaskId, task: &TaskRow) -> Result<u64> {
     const WHOLE_BP: u64 = 10_000;
-    let Some(join) = task.join.as_ref().filter(|_| !task.status().held()) else { return task.progress_bp.into() };
+    let Some(join) = task.join.as_ref().filter(|_| !task.status().held()) else {
+        let awaited = if task.progress_bp == 0 { super::map::ended_children(rows, id, task)? } else { None };
+        return Ok(awaited.map_or(task.progress_bp.into(), |(ended, all)| WHOLE_BP * ended / all));
+    };
     if task.status() == Status::Completed {
-        return WHOLE_BP;
+        return Ok(WHOLE_BP);
     }
     let (done, needed) = match join.policy() {
         JoinPolicy::All => (task.children_ended.saturating_sub(task.children_failed), task.children),
         JoinPolicy::Any => (task.children_completed, 1),
         JoinPolicy::Quorum => (task.children_completed, join.count),
     };
-    (WHOLE_BP * u64::from(done) / u64::from(needed.max(1))).min(WHOLE_BP)
+    Ok((WHOLE_BP * u64::from(done) / u64::from(needed.max(1))).min(WHOLE_BP))
 }
 
 /// Returns a task's status and epoch, or `None` if it is unknown.

@@ -8,7 +8,7 @@ pub fn allowed(from: Status, to: Status, retried: bool) -> bool {
     let next: &[Status] = match from {
         // A task waits for a dependency again when that dependency is retried.
         Delayed | Waiting | Ready | Assigned | Running | Parked | InputRequired if to == Blocked => &[Blocked],
-        Blocked => &[Ready, Delayed, Failed, Skipped, Cancelled],
+        Blocked => &[Ready, Delayed, Waiting, Failed, Skipped, Cancelled],
         Delayed => &[Ready, Delayed, Failed, Cancelled],
         Waiting => &[Ready, Completed, Failed, Cancelled],
         Ready => &[Ready, Assigned, Delayed, Failed, Cancelled],
@@ -18,8 +18,7 @@ pub fn allowed(from: Status, to: Status, retried: bool) -> bool {
         Parked => &[Ready, Failed, Cancelled],
         InputRequired => &[Ready, Failed, Cancelled],
         Completed | Skipped | Failed | Cancelled if !retried => &[],
-        Completed | Skipped => &[Blocked, Delayed, Ready],
-        Failed | Cancelled => &[Blocked, Delayed, Waiting, Ready],
+        Completed | Skipped | Failed | Cancelled => &[Blocked, Delayed, Waiting, Ready],
     };
     next.contains(&to)
 }

@@ -121,7 +121,7 @@ export function draw(run, place) {
     }
   };
   const focus = run.focus?.id === selected.task.id ? run.focus : null;
-  const reportsProgress = task.status === "running" || (task.status === "waiting" && isGraph(task));
+  const reportsProgress = task.status === "running" || task.status === "waiting";
   const chart = showsLanes(place)
     ? drawLanes(run, [...byKey.values()], selected, select)
     : drawTree(run, visible, selected, select);

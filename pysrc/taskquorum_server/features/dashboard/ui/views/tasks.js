@@ -153,7 +153,8 @@ function failures(page, query) {
 
 /** @param {any} task */
 function detail(task) {
-  if (task.status === "running" && task.progress > 0) return bar(task.progress, `${Math.round(task.progress * 100)} %`);
+  const showsProgress = ["running", "waiting"].includes(task.status) && task.progress > 0;
+  if (showsProgress) return bar(task.progress, `${Math.round(task.progress * 100)} %`);
   if (task.waits_for) return h("bdi.clipped.muted", null, (task.waits_for.prompt ?? task.waits_for.signal ?? "").slice(0, 200));
   if (task.status === "completed" || !task.error) return "";
   return h(
