@@ -23,7 +23,11 @@ export const MUTANTS: Record<string, Mutant> = {
 /** The bugs that only a retry or fork from a step can show. */
 export const RETRY_MUTANTS = {
   "a restart drops the kept calls": ["replay/kept.ts", "{ ...notes, kept_calls }", "{ ...notes, kept_calls: [] }"],
-  "a child gets no kept effects": ["agent/context.ts", "task: child, effects_in_doubt", "task: child"],
+  "a child gets no kept effects": [
+    "children/requests.ts",
+    "effects_in_doubt: run.keptEffects.forChild()",
+    "effects_in_doubt: undefined",
+  ],
   "a call takes any kept record": ["replay/run.ts", "isDisplaced(row, notes) && !hasValues(row, notes)", "false"],
   "an effect without key and match takes a kept result": ["replay/outdated.ts", "!isAnonymous || !mayHaveHappened(row)", "true"],
   "an answer outlasts new data": ["replay/outdated.ts", "return isOutdatedAnswer(row, caller)", "return false"],

@@ -37,6 +37,19 @@ function signatureOf(node: ts.Node): string {
   return `${name.getText()}${postfixToken?.kind === ts.SyntaxKind.QuestionToken ? "?" : ""}${type ? `: ${type.getText()}` : ""}`;
 }
 
+/** The symbol of an overloaded method joins the comments of all overloads, so each one's comment is taken from its text. */
+function overloadRows(member: ts.Node): string[] {
+  const comment = /^\s*\/\*\*(.*?)\*\//s.exec(member.getFullText())?.[1];
+  if (comment === undefined) return []; // The implementation has no comment, and is not public.
+  return [`| \`${cell(signatureOf(member))}\` | ${cell(comment.replace(/^\s*\*/gm, "").trim())} |`];
+}
+
+function isOverloaded(member: ts.Node, members: readonly ts.Node[]): boolean {
+  if (!ts.isMethodDeclaration(member)) return false;
+  const name = member.name.getText();
+  return members.some((other) => other !== member && ts.isMethodDeclaration(other) && other.name.getText() === name);
+}
+
 function section(symbol: CompilerSymbol, isCreatedByUser: boolean): string[] {
   const node = symbol.declarations[0]?.resolve();
   const lines = [`### \`${symbol.name}\``, docOf(symbol)];
@@ -50,6 +63,7 @@ function section(symbol: CompilerSymbol, isCreatedByUser: boolean): string[] {
     const rows = [...node.members].flatMap((member) => {
       const { name, modifierFlags } = member as ts.PropertyDeclaration;
       if (modifierFlags & ts.ModifierFlags.Protected) return [];
+      if (isOverloaded(member, node.members)) return overloadRows(member);
       const own = name && checker.getSymbolAtLocation(name);
       const isShown = ts.isConstructorDeclaration(member) ? isCreatedByUser : own && !/^(#|name$|~)/.test(own.name);
       return isShown ? `| \`${cell(signatureOf(member))}\` | ${cell(own ? docOf(own) : "")} |` : [];

@@ -82,9 +82,12 @@ export async function exchange<Body>(link: Link, call: Call, request: Request, v
   return (loads ? await load(link, call, text) : decode(text)) as Body;
 }
 
-/** Parses a response. References become `StoredBlob`s, and values that were moved into blobs are downloaded. */
-export async function load(link: Link, call: Call, text: string): Promise<unknown> {
-  let bytesLeft = LOADED_BYTES_MAX;
+/**
+ * Parses a response. References become `StoredBlob`s, and values that were moved into blobs are downloaded. If `checkRoom` is
+ * given, it gets the size of each such value before the download, and replaces the limit on their total size.
+ */
+export async function load(link: Link, call: Call, text: string, checkRoom?: (bytes: number) => void): Promise<unknown> {
+  let bytesLeft = checkRoom === undefined ? LOADED_BYTES_MAX : Infinity;
   /**
    * Resolves the blob references in `part`. Normally, every object with the property `field` is a reference. Inside a value that
    * was downloaded from a blob, only the objects listed in `holds` are references, and the rest are user data.
@@ -104,6 +107,7 @@ export async function load(link: Link, call: Call, text: string): Promise<unknow
     const blob = new StoredBlob(sha256, typeof bytes === "number" ? bytes : undefined, tenant ? String(tenant) : undefined);
     if (found.json !== true) return blob;
     if (bytesLeft <= 0) throw new TaskquorumError(`${call.name}: the response refers to more than 1 GiB. Request less at a time`);
+    checkRoom?.(blob.size ?? 0);
     const content = await download(link, call, blob);
     bytesLeft -= Math.max(content.length, PART_BYTES);
     const value = decode(new TextDecoder().decode(content));

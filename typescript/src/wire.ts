@@ -417,6 +417,50 @@ export interface components {
             complete: boolean;
         };
         /**
+         * DagSubmit
+         * @description A graph: a parent task and its children, which are accepted or rejected together.
+         *
+         *     `priority`, `deadline` and `budget` are also the defaults for the children. Each child gets the graph's `labels` in addition
+         *     to its own, which take precedence. `consumes` lists artefacts that already exist. `max_cost` limits the spending of all tasks
+         *     together.
+         */
+        DagSubmit: {
+            tasks: components["schemas"]["TaskSubmit"][];
+            id?: string;
+            /** @default  */
+            name?: string;
+            /** @default dag */
+            task_type?: string;
+            join?: components["schemas"]["Join"];
+            priority?: number;
+            labels?: {
+                [key: string]: string;
+            };
+            tenant?: string;
+            /**
+             * Format: date-time
+             * @description An RFC 3339 time with a time zone.
+             */
+            deadline?: string;
+            budget?: string;
+            /** @default [] */
+            consumes?: string[];
+            idempotency_key?: string;
+            max_cost?: number | {
+                [key: string]: number | (number | string);
+            } | string;
+            /**
+             * @description Only null is accepted. A running task adds children with `expand`.
+             * @default null
+             */
+            parent_task_id?: null;
+            /**
+             * @description The faults that the sender has found in a model's plan. A graph that has any is refused with them.
+             * @default []
+             */
+            faults?: string[];
+        };
+        /**
          * Decompose
          * @description Expands the task into a graph with a `strategy`. `args` are the strategy's arguments (docs/guides/graphs.md).
          */
@@ -505,6 +549,18 @@ export interface components {
             expires_in_ms?: number | null;
         };
         /**
+         * Join
+         * @description Sets how many children must complete for the parent to complete. `count` is used only with the policy `quorum`.
+         */
+        Join: {
+            /**
+             * @default all
+             * @enum {string}
+             */
+            policy?: "all" | "any" | "quorum";
+            count?: number;
+        };
+        /**
          * JoinState
          * @description A parent's completion policy and its children's progress. `count` is the number of children that `quorum` requires.
          */
@@ -550,6 +606,27 @@ export interface components {
             t?: string;
             /** @default info */
             level?: string;
+        };
+        /**
+         * MapChild
+         * @description A child that has not completed, or whose result must be read in parts. `status` is null if it does not exist.
+         */
+        MapChild: {
+            position: number;
+            child_id: string;
+            status: string | null;
+            error?: {
+                [key: string]: string;
+            };
+        };
+        /**
+         * MapResults
+         * @description The results for the first marks of a request, up to about 8 MiB. A result is null if `others` lists its position.
+         */
+        MapResults: {
+            results: unknown[];
+            others: components["schemas"]["MapChild"][];
+            bytes: number;
         };
         /**
          * Negotiate
@@ -868,6 +945,20 @@ export interface components {
             labels?: {
                 [key: string]: string;
             };
+        };
+        /**
+         * ResultPart
+         * @description A task's own `result`, or the results of some of its `leaves`. A leaf is null if `nested` has its id, which is then read
+         *     with `of`.
+         */
+        ResultPart: {
+            result?: unknown;
+            leaves?: Record<string, unknown>;
+            nested?: {
+                [key: string]: string;
+            };
+            next?: number;
+            bytes: number;
         };
         /**
          * Retried
@@ -1746,6 +1837,7 @@ export type Child = components['schemas']['Child'];
 export type Concurrency = components['schemas']['Concurrency'];
 export type ConflictRule = components['schemas']['ConflictRule'];
 export type CustomersSpending = components['schemas']['CustomersSpending'];
+export type DagSubmit = components['schemas']['DagSubmit'];
 export type Decompose = components['schemas']['Decompose'];
 export type EffectInDoubt = components['schemas']['EffectInDoubt'];
 export type FailureError = components['schemas']['FailureError'];
@@ -1755,11 +1847,14 @@ export type HandBackBody = components['schemas']['HandBackBody'];
 export type HeartbeatAnswer = components['schemas']['HeartbeatAnswer'];
 export type HeldAnswer = components['schemas']['HeldAnswer'];
 export type Holder = components['schemas']['Holder'];
+export type Join = components['schemas']['Join'];
 export type JoinState = components['schemas']['JoinState'];
 export type KeptEffect = components['schemas']['KeptEffect'];
 export type KeyVersion = components['schemas']['KeyVersion'];
 export type LateItems = components['schemas']['LateItems'];
 export type LogLine = components['schemas']['LogLine'];
+export type MapChild = components['schemas']['MapChild'];
+export type MapResults = components['schemas']['MapResults'];
 export type Negotiate = components['schemas']['Negotiate'];
 export type OutputAnswer = components['schemas']['OutputAnswer'];
 export type OutputEvent = components['schemas']['OutputEvent'];
@@ -1780,6 +1875,7 @@ export type ReportAnswer = components['schemas']['ReportAnswer'];
 export type ReportedItem = components['schemas']['ReportedItem'];
 export type ReportedResult = components['schemas']['ReportedResult'];
 export type Requirements = components['schemas']['Requirements'];
+export type ResultPart = components['schemas']['ResultPart'];
 export type Retried = components['schemas']['Retried'];
 export type RetryBody = components['schemas']['RetryBody'];
 export type RetryPolicy = components['schemas']['RetryPolicy'];

@@ -7,10 +7,10 @@ import openapiTypeScript, { astToString } from "openapi-typescript";
 const TARGET = new URL("../../src/wire.ts", import.meta.url);
 /** The schemas that the SDK uses. Types are also generated for the schemas that they refer to. */
 const USED =
-  `AwaitBody BlobUpload BudgetPut BudgetShown CancelBody HeartbeatAnswer LogLine OutputAnswer OutputWrite Problem QuotaPut
-  QuotaShown RecordsChanged Registered ReportAnswer Retried RetryBody Schedule ScheduleRuns ScheduleShown SessionItems SessionList
-  SessionShown SessionWrite SessionWritten StepPage StepRecord StreamLine Submitted Task TaskCost TaskFinished TaskList
-  TaskState TaskSubmit TypeDefaults`.split(/\s+/);
+  `AwaitBody BlobUpload BudgetPut BudgetShown CancelBody DagSubmit HeartbeatAnswer LogLine MapResults OutputAnswer OutputWrite
+  Problem QuotaPut QuotaShown RecordsChanged Registered ReportAnswer ResultPart Retried RetryBody Schedule ScheduleRuns
+  ScheduleShown SessionItems SessionList SessionShown SessionWrite SessionWritten StepPage StepRecord StreamLine Submitted Task
+  TaskCost TaskFinished TaskList TaskState TaskSubmit TypeDefaults`.split(/\s+/);
 
 const { openapi, info, components } = JSON.parse(await readText(process.stdin));
 const names = new Set(USED);

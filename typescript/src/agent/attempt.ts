@@ -12,6 +12,7 @@ import type { Channel } from "./channel.ts";
 import { type Clock, REAL_CLOCK } from "./clock.ts";
 import type { Held, Lease } from "./lease.ts";
 import { Output } from "./output.ts";
+import { ResultRoom } from "./result-room.ts";
 import { Sequence } from "./sequence.ts";
 import type { AttemptSpans } from "./spans.ts";
 import { Updates } from "./updates.ts";
@@ -34,6 +35,7 @@ export class Attempt {
   readonly callAtDelivery: Call;
   /** The cost that was not charged with a step's record, and is therefore charged to the attempt itself. */
   readonly cost: Amounts = {};
+  readonly resultRoom = new ResultRoom();
   /** Numbers the requests with step records, log lines and progress. */
   sequence = new Sequence();
   isCancelled: boolean;

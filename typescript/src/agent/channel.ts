@@ -10,6 +10,8 @@ import type { Held } from "./lease.ts";
 import type { Update } from "./updates.ts";
 
 const DEFERRED_MS = 200;
+/** The machine version from which a cluster takes maps, and returns results in parts. */
+const MAPS_VERSION = 15;
 
 /** Reports that an attempt has started or, with `status`, that it has ended. With `log`, it carries log lines and progress. */
 export type Report = Held & Partial<wire.TaskFinished> & Partial<Update> & { sequence?: number };
@@ -22,13 +24,16 @@ export class Channel {
   readonly signal: AbortSignal;
   readonly records: Batches<object, wire.StepsChanged | null>;
   readonly output: Batches<wire.OutputWrite, wire.OutputWritten>;
+  /** The cluster's machine version, which rises when all its nodes have been upgraded. */
+  machineVersion: number;
   readonly #reports: Batches<Report, wire.ReportedItem>;
 
-  constructor(link: Link, path: string, { agent_id, agent_epoch }: wire.Registered, signal: AbortSignal) {
+  constructor(link: Link, path: string, { agent_id, agent_epoch, machine_version }: wire.Registered, signal: AbortSignal) {
     this.link = link;
     this.agentId = agent_id;
     this.path = path;
     this.signal = signal;
+    this.machineVersion = machine_version;
     this.records = new Batches(async (items) => (await this.post<wire.RecordsChanged>("/steps", { items })).items);
     this.output = new Batches(async (writes) => (await this.post<wire.OutputAnswer>("/output", { writes })).items);
     this.#reports = new Batches(async (items) => {
@@ -36,6 +41,14 @@ export class Channel {
       const answer = await this.post<wire.ReportAnswer>("/report", { agent_epoch, begun, results, progress });
       return items.map((item) => answer[listOf(item)].shift() as wire.ReportedItem);
     });
+  }
+
+  get hasMaps(): boolean {
+    return this.machineVersion >= MAPS_VERSION;
+  }
+
+  get hasResultParts(): boolean {
+    return this.machineVersion >= MAPS_VERSION;
   }
 
   post<Body>(route: string, body: object): Promise<Body> {

@@ -2,13 +2,15 @@
 
 import { inspect } from "node:util";
 import { download, upload } from "../blobs.ts";
-import type { SubmitOptions } from "../client.ts";
-import { type TaskType, typeOf } from "../definitions.ts";
+import { callGraph, type Graph, isGraph } from "../children/graph.ts";
+import { type Children, callList, isList, type ListOptions } from "../children/list.ts";
+import type { ChildFields } from "../children/requests.ts";
+import { callTask } from "../children/task.ts";
+import type { TaskType } from "../definitions.ts";
 import { encode, Raw, type StoredBlob } from "../json.ts";
 import {
   type Amounts,
   addTo,
-  asRefusal,
   type CallOptions,
   HINTS,
   type HintedOptions,
@@ -16,7 +18,7 @@ import {
   orRefusal,
   scope,
 } from "../replay/call.ts";
-import { refusal } from "../replay/failures.ts";
+import { refusal, type StepError } from "../replay/failures.ts";
 import type { Entry, Write } from "../replay/journal.ts";
 import type { Run } from "../replay/run.ts";
 import { type EffectOptions, runNested, type StepFunction, type StepOptions, startWork } from "../replay/steps.ts";
@@ -31,8 +33,8 @@ const CALL = ["key", "match", "signal"];
 const WORK = [...CALL, "timeoutMs", "quota", "estimate"];
 
 export interface ChildOptions extends CallOptions {
-  /** Further fields of the child, such as `retry` or `max_cost`. */
-  task?: Omit<SubmitOptions, "id" | "dependencies" | "session" | "session_title" | "when_busy" | "idempotency_key" | "signal">;
+  /** Further fields of the child, such as `retry` or `max_cost`. They are those of `SubmitOptions`, without ids and sessions. */
+  task?: ChildFields;
 }
 
 export interface AskOptions extends CallOptions {
@@ -53,10 +55,12 @@ export class Context {
   readonly signal: AbortSignal;
   readonly #run: Run;
   readonly #changes: SessionChanges;
+  readonly #version: string | undefined;
   #hasEmitted = false;
 
-  constructor(run: Run, changes: SessionChanges, signal: AbortSignal) {
+  constructor(run: Run, changes: SessionChanges, signal: AbortSignal, version: string | undefined) {
     this.#run = run;
+    this.#version = version;
     this.#changes = changes;
     this.session = new TurnSession(run, changes);
     this.signal = signal;
@@ -153,24 +157,33 @@ export class Context {
   }
 
   /** Runs a child task, which may be written in any language, and returns its result. */
-  call<Data, Result>(task: TaskType<Data, Result>, data?: NoInfer<Data>, options: ChildOptions = {}): Promise<Result> {
+  call<Data, Result>(task: TaskType<Data, Result>, data?: NoInfer<Data>, options?: ChildOptions): Promise<Result>;
+  /**
+   * Runs up to 1,000,000 children, each given as `{ task_type, task_data }` with any further fields, and returns their results in
+   * order. If any has failed, it throws the first one's error when all have ended. It accepts the options `key` and `signal`.
+   */
+  call<Data, Result>(tasks: Children<Data, Result>, options?: ListOptions & { returnErrors?: false }): Promise<Result[]>;
+  /** With `returnErrors: true`, the list has the `StepError` of each failed child in place of its result. */
+  call<Data, Result>(tasks: Children<Data, Result>, options: ListOptions): Promise<(Result | StepError)[]>;
+  /**
+   * Runs a graph, given as `{ tasks }` with any further fields of `wire.DagSubmit`, and returns the results of its leaves by name.
+   * It throws `GraphFailed` if the graph is refused or fails.
+   */
+  call<Results = Record<string, unknown>>(graph: Graph, options?: CallOptions): Promise<Results>;
+  call(awaited: TaskType | Children | Graph, second?: unknown, options: ChildOptions = {}): Promise<unknown> {
+    if (isList(awaited)) {
+      const listOptions = second ?? {};
+      checkNames("call", listOptions, ["key", "signal", "returnErrors"]);
+      return callList(this.#run, awaited, listOptions, this.#version);
+    }
+    if (isGraph(awaited)) {
+      const graphOptions = second ?? {};
+      checkNames("call", graphOptions, CALL);
+      return callGraph(this.#run, awaited, graphOptions);
+    }
     checkNames("call", options, [...CALL, "task"]);
-    const [run, task_type] = [this.#run, typeOf(task)];
-    const json = this.#json(data === undefined ? {} : data, "the child's data");
-    const fields = JSON.parse(this.#json(options.task ?? {}, "the child's fields"));
-    return run.call("child", task_type, { match: data, ...options }, async (call) => {
-      run.working++;
-      try {
-        const task_data = await run.attempt.fit(json);
-        const effects_in_doubt = run.keptEffects.forChild();
-        const child = { ...fields, task_type, task_data };
-        if (run.isPending(call)) void run.journal.write({ ...call.entry, task: child, effects_in_doubt });
-      } catch (error) {
-        run.refuse(asRefusal(error));
-      }
-      run.working--;
-      run.attempt.wake();
-    });
+    const { task: fields, ...callOptions } = options;
+    return callTask(this.#run, { ...fields, task_type: awaited, task_data: second }, callOptions);
   }
 
   /** Asks a person, and returns the answer. While the task waits, the agent can use its slot for other tasks. */

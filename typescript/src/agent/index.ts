@@ -12,7 +12,7 @@ import { type AgentOptions, type Settings, settle } from "./settings.ts";
 import { Worker } from "./worker.ts";
 
 export type { Amounts, CallOptions } from "../replay/call.ts";
-export { StepError, TaskCancelled, TaskFailed } from "../replay/failures.ts";
+export { GraphFailed, StepError, TaskCancelled, TaskFailed } from "../replay/failures.ts";
 export type { EffectOptions, Step, StepOptions, WorkOptions } from "../replay/steps.ts";
 export type { AskOptions, ChildOptions, Context } from "./context.ts";
 export type { TurnSession } from "./session.ts";

@@ -16,6 +16,7 @@ import { SessionChanges } from "./session.ts";
 import type { Settings } from "./settings.ts";
 import { AttemptSpans, inTrace } from "./spans.ts";
 import { warn } from "./warnings.ts";
+import { wholeResult } from "./whole-results.ts";
 
 /** The delay before an attempt's start is reported. A task that finishes sooner reports only its result. */
 const REPORT_START_MS = 50;
@@ -63,7 +64,7 @@ export class Runner {
       await loadValues(attempt, line);
       let invocation = await this.#resume(attempt);
       for (;;) {
-        invocation ??= await invoke(attempt, handler);
+        invocation ??= await invoke(attempt, handler, this.#settings.version);
         const ending = await drive(attempt, invocation);
         if (!("restart" in ending)) {
           clearTimeout(timer);
@@ -157,16 +158,21 @@ async function loadValues(attempt: Attempt, line: string): Promise<void> {
   }
   const inputs: [string, unknown][] = [];
   for (const [name, input] of Object.entries(attempt.assignment.inputs)) {
-    const { href, result = null } = isRecord(input) ? input : {};
-    // The header permits a token that is limited to certain task types to read this result.
-    const headers = { "Taskquorum-Input-Of": attempt.held.task_id };
-    const request = { method: "GET", path: String(href).replace(/^\/api\/v1/, ""), headers };
-    inputs.push([name, href === undefined ? result : await attempt.persist(() => exchange(link, call, request))]);
+    const { href, task_id, result = null } = isRecord(input) ? input : {};
+    inputs.push([name, href === undefined ? result : await readInput(attempt, String(task_id))]);
   }
   attempt.assignment.inputs = Object.fromEntries(inputs);
 }
 
-async function invoke(attempt: Attempt, { definition, work }: Handler): Promise<Invocation> {
+function readInput(attempt: Attempt, taskId: string): Promise<unknown> {
+  if (attempt.channel.hasResultParts) return wholeResult(attempt, taskId);
+  // The header permits a token that is limited to certain task types to read this result.
+  const headers = { "Taskquorum-Input-Of": attempt.held.task_id };
+  const request = { method: "GET", path: `/tasks/${taskId}/result`, headers };
+  return attempt.persist(() => exchange(attempt.link, attempt.call, request));
+}
+
+async function invoke(attempt: Attempt, { definition, work }: Handler, version: string | undefined): Promise<Invocation> {
   const invalid = (issues: string): never => {
     throw refusal("invalid_data", `the task's data does not match its schema: ${issues}`);
   };
@@ -174,7 +180,7 @@ async function invoke(attempt: Attempt, { definition, work }: Handler): Promise<
   const { task_data, has_steps } = attempt.assignment;
   const data = await parse(definition.data, copyOf(task_data), invalid);
   const [changes, lost] = [new SessionChanges(), new AbortController()];
-  const run = new Run(attempt, (own) => inTrace(own, () => work(new Context(own, changes, lost.signal), data)));
+  const run = new Run(attempt, (own) => inTrace(own, () => work(new Context(own, changes, lost.signal, version), data)));
   run.cancellation.signal.addEventListener("abort", () => lost.abort(run.cancellation.signal.reason));
   if (has_steps) await run.journal.read();
   return { run, changes, lost };

@@ -223,7 +223,8 @@ export class Worker {
     if (kind === "cancel") this.#attempts.get(key)?.cancel();
   }
 
-  #renewed(channel: Channel, sent: Held[], { held, commands, stopping }: wire.HeartbeatAnswer): void {
+  #renewed(channel: Channel, sent: Held[], { held, commands, stopping, machine_version }: wire.HeartbeatAnswer): void {
+    channel.machineVersion = machine_version;
     const kept = new Set(held.map(keyOf));
     // An attempt that is missing from `held` was revoked. Skip attempts that are reporting their result, because the cluster may
     // simply have completed them.

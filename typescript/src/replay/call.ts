@@ -6,7 +6,7 @@ import { shared } from "../copies.ts";
 import { NotJsonError } from "../errors.ts";
 import { encode } from "../json.ts";
 import { refusal } from "./failures.ts";
-import type { Entry, Identity } from "./journal.ts";
+import type { Entry, Identity, Row } from "./journal.ts";
 import type { Run } from "./run.ts";
 
 /** Whole amounts by unit, such as `{ tokens: 500 }`. The unit `money` counts millionths of the cluster's currency. */
@@ -45,6 +45,8 @@ export interface Hints {
   inputs?: { shown: string; digest: string };
   /** Returns whether the error that has failed the attempt shows that the step's result is useless. A retry then runs it again. */
   isRejectedBy?(error: unknown): boolean;
+  /** Returns the value of a call whose row is a map, once all its children have ended. */
+  readMap?(row: Row): Promise<unknown>;
 }
 
 export type HintedOptions = CallOptions & { [HINTS]?: Hints };
@@ -60,6 +62,8 @@ export interface Call {
   start(call: Call): void;
   resolve(value: unknown): void;
   reject(error: unknown): void;
+  /** The call's value, once it has been read from outside the journal. */
+  loaded?: { value: unknown };
   /** Removes the listener of the call's signal. */
   forget?(): void;
   /** Aborts the function of a step. */

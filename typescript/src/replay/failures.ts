@@ -57,6 +57,34 @@ export class StepError extends TaskFailed {
   }
 }
 
+/**
+ * The error of an awaited graph that was refused or has failed, so that another plan could succeed. `message` describes the faults
+ * or the root cause in words that a model can use. The code is `plan_refused` if nothing has run.
+ */
+export class GraphFailed extends StepError {
+  override name = "GraphFailed";
+  /** The faults of a refused graph. */
+  readonly faults: readonly string[];
+  /** The task that has failed by itself, if there is one. */
+  override readonly cause: Pick<wire.Cause, "task_id" | "name" | "task_type" | "code" | "message"> | undefined;
+  /** The ids of the graph's completed tasks, by name. The tasks of the next graph can have them as `dependencies`. */
+  readonly completed: Readonly<Record<string, string>>;
+
+  constructor({ code, message, details }: wire.StepError) {
+    super({ code, message });
+    const { faults = [], cause, completed = {} } = details as Partial<GraphFailed>;
+    this.faults = faults;
+    this.cause = cause ?? undefined;
+    this.completed = completed;
+  }
+}
+
+/** Returns the error that a call with this recorded error throws. */
+export function thrownFor(error: wire.StepError): StepError {
+  const isOfGraph = isRecord(error.details) && "completed" in error.details;
+  return isOfGraph ? new GraphFailed(error) : new StepError(error);
+}
+
 /** An error of the SDK itself. */
 class Refusal extends TaskFailed {}
 
@@ -130,4 +158,5 @@ function tracebackOf(stack: unknown, { causes = [] }: Parts, mask: Mask): string
 recognizeCopies(TaskFailed, "TaskFailed");
 recognizeCopies(TaskCancelled, "TaskCancelled");
 recognizeCopies(StepError, "StepError");
+recognizeCopies(GraphFailed, "GraphFailed");
 recognizeCopies(Refusal, "Refusal");

@@ -15,8 +15,12 @@ export type Identity = { name: string; key: string; n: number };
 export type Notes = Record<string, unknown>;
 export type Entry = Identity & { kind: NonNullable<wire.StepShown["kind"]>; called_after: number; notes: Notes };
 export type Row = Identity & Omit<wire.StepShown, "number" | "epoch" | "revision" | "at">;
-/** A step record to write or, if `task` is set, a child task to start. `value` is the decoded `result`, and is not sent. */
-export type Write = Identity & wire.StepRecord & { task?: object; effects_in_doubt?: wire.EffectInDoubt[]; value?: unknown };
+/** A child task, a graph or a page of a map. */
+type Children = { task?: object; graph?: object; map?: MapPage; effects_in_doubt?: wire.EffectInDoubt[] };
+type MapPage = { size: number; first: number; tasks: object[] };
+/** A step record to write, or children to start. `value` is the decoded `result`, and is not sent. */
+export type Write = Identity & wire.StepRecord & Children & { value?: unknown };
+type Route = "/steps" | "/steps/call" | "/steps/graph" | "/steps/map";
 
 export function idOf({ name, key, n }: Identity): string {
   return `${n} ${name.length} ${name}${key}`;
@@ -118,18 +122,15 @@ export class Journal {
     });
   }
 
-  /**
-   * Takes the next batch of unsent records. A batch has either only child tasks or only other records, because the two are sent
-   * to different routes.
-   */
+  /** Takes the next batch of unsent records, which all have the same route. A graph or a page of a map is sent alone. */
   #nextBatch(): { record: Write; sent: () => void }[] {
     let characters = 0;
-    const areChildren = this.#unsent[0]?.record.task !== undefined;
+    const route = routeOf(this.#unsent[0]?.record);
+    const recordsMax = route === "/steps" || route === "/steps/call" ? BATCH_RECORDS_MAX : 1;
     const end = this.#unsent.findIndex(({ record }, at) => {
       characters += sizeOf(record);
-      return (
-        at > 0 && (at === BATCH_RECORDS_MAX || characters > BATCH_CHARACTERS_MAX || areChildren !== (record.task !== undefined))
-      );
+      const isFull = at === recordsMax || characters > BATCH_CHARACTERS_MAX;
+      return at > 0 && (isFull || routeOf(record) !== route);
     });
     return this.#unsent.splice(0, end < 0 ? Infinity : end);
   }
@@ -137,10 +138,12 @@ export class Journal {
   async #send(batch: Write[]): Promise<void> {
     const { page } = this;
     const { generation } = page;
+    const [first] = batch;
+    const route = routeOf(first);
     let response: wire.StepsChanged;
     try {
-      if (batch[0]?.task !== undefined)
-        response = await this.#attempt.request("POST", "/steps/call", { calls: batch, generation });
+      if (route === "/steps/call") response = await this.#attempt.request("POST", route, { calls: batch, generation });
+      else if (route !== "/steps") response = await this.#attempt.request("POST", route, { call: first, generation });
       else {
         const steps = batch.map((record) => ({ ...record, value: undefined }));
         const size = batch.reduce((sum, record) => sum + sizeOf(record), 0);
@@ -153,6 +156,7 @@ export class Journal {
     this.isFull = response.held_back === "tenant_bytes";
     const hasPaid = batch.some((record) => Object.values(record.cost ?? {}).some(Boolean));
     this.overdraft.onRecorded(response.held_back === "budget", hasPaid);
+    if (first?.map !== undefined && !isLastPage(first.map)) return; // Only the last page adds a row.
     // Build the new rows locally to save a request. Read them from the cluster instead if anything else may have changed.
     const isKnown = batch.every((record) => record.status === "begun" || "value" in record);
     if (!isKnown || response.replayed || response.last_number !== page.last_number + batch.length) return this.read();
@@ -170,7 +174,7 @@ export class Journal {
   async #recover(batch: Write[], error: unknown): Promise<void> {
     const [first] = batch;
     if (!(error instanceof ProblemError) || first === undefined || error.code === "stale_epoch") throw error;
-    if (first.task !== undefined && error.problem.task_status === "cancelling") return this.#attempt.cancel();
+    if (routeOf(first) !== "/steps" && error.problem.task_status === "cancelling") return this.#attempt.cancel();
     const resumeAtUs = resumeTimeUs(error);
     if (resumeAtUs !== undefined) {
       this.resumeAtUs = resumeAtUs;
@@ -186,6 +190,16 @@ export class Journal {
     const failure = recordOf(refusal(error.code, error.problem.detail));
     await this.#send([{ kind, name, key, n, called_after, notes, cost, round, status: "failed", error: failure }]);
   }
+}
+
+function routeOf({ task, graph, map }: Children = {}): Route {
+  if (task !== undefined) return "/steps/call";
+  if (graph !== undefined) return "/steps/graph";
+  return map === undefined ? "/steps" : "/steps/map";
+}
+
+function isLastPage({ first, tasks, size }: MapPage): boolean {
+  return first + tasks.length === size;
 }
 
 /** Estimates the length of a record's JSON. */

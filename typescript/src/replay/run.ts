@@ -12,6 +12,8 @@
 // 4. To end an attempt, the engine stops delivering outcomes. It throws no exception, which the function could swallow.
 
 import type { Attempt } from "../agent/attempt.ts";
+import { wholeResult } from "../agent/whole-results.ts";
+import { ProblemError, TaskquorumError } from "../errors.ts";
 import type { Raw } from "../json.ts";
 import type * as wire from "../wire.ts";
 import {
@@ -27,7 +29,7 @@ import {
   scope,
   titleOf,
 } from "./call.ts";
-import { isRetryable, refusal, StepError, TaskCancelled } from "./failures.ts";
+import { isRetryable, refusal, StepError, TaskCancelled, thrownFor } from "./failures.ts";
 import { type Entry, idOf, Journal, type Notes, type Row } from "./journal.ts";
 import { isKept, KeptEffects } from "./kept.ts";
 import { hasOldData, hasSuccessor, isOutdated, isRolledBack } from "./outdated.ts";
@@ -98,6 +100,8 @@ export class Run {
   readonly #sleeps = new Set<Call>();
   /** Resolves when the task function has ended, or is stuck at a call that will never return. */
   readonly #halted = Promise.withResolvers<void>();
+  /** Resolves when the run has ended with the function's result or error. */
+  readonly #ended = Promise.withResolvers<void>();
   readonly #locals: { settle?: () => void }[] = [];
 
   constructor(attempt: Attempt, main: (run: Run) => unknown) {
@@ -119,6 +123,17 @@ export class Run {
   /** True if the engine has failed the attempt. */
   get isRefused(): boolean {
     return this.#refusal !== undefined;
+  }
+
+  /** The number of journal entries that the function's calls have taken so far. */
+  get callCount(): number {
+    return this.#claimed.size;
+  }
+
+  /** Returns the record that the next call of a child with this name and key would get. */
+  nextRecord(name: string, key: string): Row | undefined {
+    const n = this.#counts.get(idOf({ name, key, n: 0 }))?.n ?? 0;
+    return this.journal.rows.get(idOf({ name, key, n }));
   }
 
   isPending(call: Call): boolean {
@@ -149,7 +164,7 @@ export class Run {
       follows_signal: hints.hasOptionalSignal,
       start_ms: Date.now(),
     };
-    if (!this.checkTurn(`${title} was called`)) return never();
+    if (!this.checkTurn(`${title} was called`)) return this.#outOfTurn(title);
 
     // Prefix the keys of cleanup calls after a cancellation, so that a retry of the task does not reuse their records.
     const given = `${isCleanup ? `cleanup ${this.attempt.epoch}/` : ""}${own}${kind === "question" || kind === "signal" ? "?" : ""}`;
@@ -213,7 +228,7 @@ export class Run {
    */
   async local<T>(work: () => T | PromiseLike<T>): Promise<T> {
     if (scope.getStore()?.step) return work();
-    if (!this.checkTurn("ctx.local was called")) return never();
+    if (!this.checkTurn("ctx.local was called")) return this.#outOfTurn("ctx.local");
     const local: { settle?: () => void } = {};
     this.#locals.push(local);
     const outcome = (async () => work())();
@@ -258,6 +273,23 @@ export class Run {
   refuse(error: unknown): void {
     this.#refusal ??= { error };
     this.attempt.wake();
+  }
+
+  /**
+   * Returns the promise of a call that was made outside an activation. If the function has finished, the call comes from code that
+   * outlives the task, and is rejected. The rejection waits for the end of the run, so that it cannot change the task's outcome.
+   */
+  #outOfTurn(title: string): Promise<never> {
+    if (this.#finish === undefined || "restart" in this.#finish) return never();
+    const error = new TaskquorumError(
+      `${title} was called for the task ${this.attempt.held.task_id}, whose function has already finished. A loop that several ` +
+        "tasks share cannot call steps. Let each task wait for the loop inside a step of its own",
+    );
+    const { promise, reject } = Promise.withResolvers<never>();
+    // A loop that catches the error and calls again at once must not block the event loop.
+    void this.#ended.promise.then(() => setImmediate(reject, error));
+    promise.catch(() => {});
+    return promise;
   }
 
   #recordWithGist(gist: unknown): Row | undefined {
@@ -383,6 +415,14 @@ export class Run {
 
   /** Runs the function until it finishes or has to wait. */
   async drive(): Promise<Ending> {
+    try {
+      return await this.#drive();
+    } finally {
+      if (this.#finish !== undefined) this.#ended.resolve();
+    }
+  }
+
+  async #drive(): Promise<Ending> {
     const { attempt, journal } = this;
     if (this.#main !== undefined) await this.#begin(this.#main);
     for (;;) {
@@ -478,7 +518,7 @@ export class Run {
       // Skip the error of a child that was cancelled together with this task, so that the function gets `TaskCancelled`.
       if (attempt.isCancelled && row.kind === "child" && row.error?.code === "cancelled" && next.order > this.#actedUntil)
         continue;
-      return this.#putSleepFirst(row) ?? this.#deliver(call, row, next.order);
+      return this.#putSleepFirst(row) ?? this.#load(call, row) ?? this.#deliver(call, row, next.order);
     }
     if (!attempt.isCancelled || this.cancellation.signal.aborted) return undefined;
     if (journal.isBusy) return attempt.wait();
@@ -502,6 +542,21 @@ export class Run {
     this.cancellation.abort(reason);
   }
 
+  /** Reads a result that the row does not hold whole. No outcome is delivered meanwhile, and an error fails the attempt. */
+  #load(call: Call, row: Row): Promise<void> | undefined {
+    if (call.loaded !== undefined) return undefined;
+    const haveItemsEnded = row.map_size !== undefined && (row.error === undefined || row.error.code === "items_failed");
+    let reading: Promise<unknown> | undefined;
+    if (haveItemsEnded) reading = call.hints.readMap?.(row);
+    else if (row.has_links) reading = wholeResult(this.attempt, String(row.child_id));
+    return reading?.then(
+      (value) => {
+        call.loaded = { value };
+      },
+      (error: unknown) => this.refuse(error instanceof ProblemError ? refusal(error.code, error.problem.detail) : error),
+    );
+  }
+
   #deliver(call: Call, row: Row, order: number): Promise<void> {
     const { error, notes } = row;
     const result = notes?.packed ? unpack(row.result) : row.result;
@@ -514,9 +569,11 @@ export class Run {
       this.#noteOutcome(call, error !== undefined && notes?.failure !== "known");
       this.keptEffects.settle(row);
     }
-    return this.#resume(() =>
-      error ? call.reject(new StepError(error)) : call.resolve(notes?.is_undefined ? undefined : result),
-    );
+    return this.#resume(() => {
+      if (call.loaded !== undefined) call.resolve(call.loaded.value);
+      else if (error) call.reject(thrownFor(error));
+      else call.resolve(notes?.is_undefined ? undefined : result);
+    });
   }
 
   /** A step has no record while it runs, so a replay cannot tell whether an earlier attempt has started it. */

@@ -15,6 +15,8 @@ import type { MemoryLink } from "./link.ts";
 import { MemoryTask, problem, type Spec } from "./task.ts";
 
 const ATTEMPTS_MAX = 2_000;
+/** The simulation plays a cluster without maps, so each child of a list has an entry of its own. */
+const MACHINE_VERSION = 14;
 /** The number of turns of the event loop in which the engine can record and deliver an outcome in memory, with a wide margin. */
 const SETTLING_TURNS = 32;
 /** How often the scheduler looks at the time and at the steps while an attempt is running. */
@@ -202,7 +204,8 @@ export class Simulation {
     const { assign } = decode(line) as { assign: wire.Assignment };
     // Each attempt has a channel of its own, so that nothing arrives from it after a crash.
     const registration = new AbortController();
-    const channel = new Channel(this.#link, `/agents/${task.id}`, { agent_id: "test" } as wire.Registered, registration.signal);
+    const registered = { agent_id: "test", machine_version: MACHINE_VERSION } as wire.Registered;
+    const channel = new Channel(this.#link, `/agents/${task.id}`, registered, registration.signal);
     const attempt = new Attempt(assign, channel, { isValid: true }, this.#clock);
     attempt.whenStopped((reason) => registration.abort(reason));
     this.#running.set(task, attempt);
