@@ -17,6 +17,7 @@ from langchain.agents.middleware import (
     SummarizationMiddleware,
     ToolRetryMiddleware,
     wrap_model_call,
+    wrap_tool_call,
 )
 from langchain.agents.structured_output import ToolStrategy
 from langchain_core.language_models import GenericFakeChatModel
@@ -236,6 +237,17 @@ def test_a_finished_result_is_remembered_unless_middleware_has_yet_to_see_it(cha
     for prompt in ("Again", "Once more"):
         chat.say(prompt)
         assert ("seen" in chat.sent, "withheld" in chat.sent) == (not is_redacted, is_redacted)
+
+
+def test_a_tool_that_starts_after_a_parallel_one_has_failed_is_not_interrupted(chat):
+    @wrap_tool_call
+    async def delay(request, handler):
+        if request.tool_call["name"] == "look":
+            await asyncio.sleep(0.05)
+        return await handler(request)
+
+    use_langchain(chat, delay, tools=[look, breaks])
+    assert chat.say("Hi", Reply("", [("look", {}), ("breaks", {})])) == ["output-available", "output-error"]
 
 
 def test_a_result_that_a_guard_of_requests_has_blocked_does_not_block_later_turns(chat):

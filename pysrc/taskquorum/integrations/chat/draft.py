@@ -19,6 +19,7 @@ from taskquorum.integrations.models.speech import TextKind
 
 LIVE_CHARACTERS_MAX: Final = 7_000
 """A longer input or output is cut until the reply has ended, because an event is limited to 64 KiB."""
+LATE_START_S: Final = 1.0
 PROMPT_CHARACTERS_MAX: Final = 900
 RESULT_CHARACTERS_MAX: Final = 7_000
 """After an early end, a longer result is cut in the model's memory. The provider might otherwise refuse every later turn."""
@@ -65,6 +66,7 @@ class Draft:
         self._ids: set[str] = set()
         self._running_count = 0
         self._tools_ended = asyncio.Event()
+        self._tool_started = asyncio.Event()
 
     # ---- a response that is not recorded yet -------------------------------------------------------
 
@@ -166,12 +168,18 @@ class Draft:
         return call.tries > 0 and has_completed_effect(self._ctx, step_name, call.id, call.tries)
 
     @contextlib.asynccontextmanager
-    async def running(self, call: ToolCall, deferrals: tuple[type[Exception], ...] = ()) -> AsyncIterator[None]:
-        """Surrounds a tool's work. With one of the `deferrals`, a framework postpones the call."""
+    async def running(
+        self, call: ToolCall, deferrals: tuple[type[Exception], ...] = (), *, may_start_late: bool = False
+    ) -> AsyncIterator[None]:
+        """Surrounds a tool's work. With one of the `deferrals`, a framework postpones the call.
+
+        `may_start_late` means that the framework starts a response's tools in parallel, but each at a moment of its own.
+        """
         call.state = "running"
         call.tries += 1
         self._running_count += 1
         self._tools_ended.clear()
+        self._tool_started.set()
         try:
             try:
                 yield
@@ -187,8 +195,18 @@ class Draft:
             self.fail(call)
             # A framework cancels the other tools when it gets the error, which would interrupt their effects.
             if self._ctx.step_position is None:
+                if may_start_late:
+                    await self._wait_for_starts()
                 await self._tools_ended.wait()
             raise
+
+    async def _wait_for_starts(self) -> None:
+        """The wait is limited, because middleware may answer a call without starting its tool."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LATE_START_S):
+                while any(call.state == "requested" for call in self.calls.values()):
+                    self._tool_started.clear()
+                    await self._tool_started.wait()
 
     def complete(self, call: ToolCall, output: Any, result: str) -> None:
         call.state = "completed"

@@ -127,7 +127,7 @@ class Speaker(BaseCallbackHandler):
         call = self._draft.calls.get(request.tool_call["id"] or "")
         if call is not None and self._draft.has_had_effect(call, call.tool):  # Middleware is retrying the call.
             return ToolMessage(_NOT_REPEATED, tool_call_id=call.id, name=call.tool, status="error")
-        async with contextlib.nullcontext() if call is None else self._draft.running(call):
+        async with contextlib.nullcontext() if call is None else self._draft.running(call, may_start_late=True):
             try:
                 result = await run()
             except GraphInterrupt:
