@@ -41,11 +41,12 @@ from taskquorum.agent.step_inputs.request_digests import bookkeeping
 from taskquorum.agent.steps import children, entries, key_reads, key_writes, map_results, maps, task_types
 from taskquorum.agent.steps.map_list import MapList
 from taskquorum.agent.steps.open_step import OpenStep
+from taskquorum.agent.steps.plan_reuse import PlanReuse
 from taskquorum.agent.steps.session import Session
 from taskquorum.agent.steps.state_log import StateLog, open_log
 from taskquorum.client import state as client_state
 from taskquorum.client.locks import Lock
-from taskquorum.client.task import Dag, Submitted, Task, join_to_wire, rfc3339
+from taskquorum.client.task import Dag, PlannedDag, Submitted, Task, join_to_wire, rfc3339
 from taskquorum.common import durations, value_losses
 from taskquorum.common.blob import Blob
 from taskquorum.common.json_values import decode, encode
@@ -851,6 +852,7 @@ class Context:
         texts = [encode(task.to_wire(), "task") for task in tasks]
         key_reads.record_before_children(self._state)
         calls = []
+        plans = {}
         for task, text in zip(tasks, texts, strict=True):
             if isinstance(task, Task):
                 self._warn_of_lost_data(task, text)
@@ -860,6 +862,8 @@ class Context:
             call = children.draw(self._state, task, text, key, match)
             call.cancels_child = cancel_child
             calls.append(call)
+            if isinstance(task, PlannedDag):
+                plans[call] = PlanReuse(self._state, call, task.completed)
 
         def finish(outcomes: list[Outcome]) -> Any:
             results = []
@@ -878,7 +882,8 @@ class Context:
                 raise errors[0]
             return shape(results)
 
-        return entries.perform(self._state, calls, functools.partial(children.outcomes, self._state, calls), finish)
+        work = functools.partial(children.outcomes, self._state, calls, plans)
+        return entries.perform(self._state, [*calls, *(plan.step for plan in plans.values())], work, finish)
 
     def task_types(self, names: Iterable[str] | None = None) -> Coroutine[Any, Any, list[responses.TaskTypeShown]]:
         """Returns the task types that this task's tenant can use, for example to describe them to a model that writes a plan.

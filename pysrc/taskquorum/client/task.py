@@ -460,8 +460,9 @@ class Dag:
             plan: A value that matches `plan_schema`, or its JSON text. Its tasks can set only `name`, `task_type`, `data`,
                 `dependencies`, `capabilities`, `reads` and `writes`.
             types: The task types that the plan may use, as `ctx.task_types` returns them, or their names.
-            completed: The ids of finished tasks on which the plan may depend, by name, as in `GraphFailed.completed`. A task of
-                the plan hides a finished one with the same name.
+            completed: The ids of finished tasks on which the plan may depend, by name, as in `GraphFailed.completed`. If the
+                graph is awaited, a task that repeats the name, type and data of a finished one does not run again, unless it has
+                claims or one of its dependencies is new or runs again.
             max_tasks: The maximum number of tasks.
             agent_labels: The labels that the agent of every task must have.
             resources: The resources that every task occupies.
@@ -485,7 +486,8 @@ class Dag:
             )
             for task in checked.tasks
         ]
-        return Dag(tasks)
+        repeated = {name: task_id for name, task_id in finished.items() if name in checked.names}
+        return PlannedDag(tasks, completed=repeated) if completed is not None else Dag(tasks)
 
     def add(self, task: Task, *, after: Sequence[str] = ()) -> str:
         """Adds a task to the graph, and returns its name.
@@ -515,6 +517,13 @@ class Dag:
         }
         wire.update({key: value for key, value in optional.items() if value})
         return wire | max_cost_to_wire(self.max_cost)
+
+
+@dataclass(slots=True)
+class PlannedDag(Dag):
+    """The graph for a plan that may keep completed tasks. `completed` has the ids of those whose names the plan repeats."""
+
+    completed: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(slots=True)

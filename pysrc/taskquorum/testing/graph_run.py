@@ -13,12 +13,15 @@ Graph = Mapping[str, Any]
 
 
 class Ended(NamedTuple):
-    """A member that has ended. `label` is its name, or its id if it has none."""
+    """A member that has ended. `label` is its name, or its id if it has none. `work` has the fields by which a later plan
+    recognizes it, as `Client.get` shows them.
+    """
 
     id: str
     label: str
     result: Any = None
     error: Mapping[str, str] | None = None
+    work: Mapping[str, Any] | None = None
 
 
 def names_of(graph: Graph) -> list[str]:
@@ -91,7 +94,10 @@ class GraphRun:
         return {source.label: source.result for source in self._sources(name)}
 
     def end(self, name: str, result: Any = None, error: Mapping[str, str] | None = None) -> None:
-        self.ended[name] = Ended(self._ids[name], self._label(name), result, error)
+        task = self.tasks[name]
+        dependencies = [source.id for source in self._sources(name)]
+        work = {"task_type": task["task_type"], "task_data": task.get("task_data", {}), "dependencies": dependencies}
+        self.ended[name] = Ended(self._ids[name], self._label(name), result, error, work)
         self._completed += error is None
         for dependent in self._dependents[name]:
             self._open[dependent] -= 1

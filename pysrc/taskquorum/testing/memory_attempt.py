@@ -25,9 +25,9 @@ from taskquorum.common.lease import Key, Lease, LeaseState
 from taskquorum.common.money import format_amount
 from taskquorum.common.offloading import BlobAccess
 from taskquorum.common.output import Event
-from taskquorum.common.protocol import SAFE_DEFAULTS_VERSION
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, SAFE_DEFAULTS_VERSION
 from taskquorum.common.wrapped_floats import unwrapped
-from taskquorum.errors import ConflictError, StaleEpochError
+from taskquorum.errors import ConflictError, NotFoundError, ProblemError, StaleEpochError
 from taskquorum.testing import memory_session
 from taskquorum.testing.clock import Clock
 from taskquorum.testing.graph_run import Ended, faults_of
@@ -185,7 +185,7 @@ class MemoryAttempt:
         return True
 
     async def request(self, method: str, path: str, body: bytes | None, query: Mapping[str, str], min_revision: int = 0) -> Any:
-        """Handles a request whose path starts with `/tasks/{id}/steps`, `/sessions` or `/task-types`."""
+        """Handles a request whose path starts with `/tasks/{id}/steps`, `/tasks/distributed`, `/sessions` or `/task-types`."""
         if self.is_over:
             raise StaleEpochError(
                 "the attempt has already finished. Do not use ctx after the task function has returned or crashed."
@@ -201,6 +201,8 @@ class MemoryAttempt:
                 reason = "the history has no record of this read. Pass session=MemorySession(...) to from_history."
                 raise TaskFailed("no_session", reason, retryable=False)
             return memory_session.read(self.environment.session, query)
+        if path.startswith("/tasks/distributed/"):
+            return self._member(path.removeprefix("/tasks/distributed/"))
         self.task.on_request()
         if body is None:
             return self.task.memory.request(method, path, None, query)
@@ -208,8 +210,17 @@ class MemoryAttempt:
         if path.endswith("/begin"):
             return self._begin(path, fields)
         if path.endswith("/graph"):
+            if len(body) > BATCH_BODY_BYTES_MAX:
+                detail = f"the request has {len(body)} bytes, but the limit is {BATCH_BODY_BYTES_MAX} bytes. Send less data."
+                raise ProblemError(detail, status=413, code="body_too_large")
             return self._call_graph(path, fields)
         return self._write(path, fields)
+
+    def _member(self, task_id: str) -> Any:
+        member = self.task.members.get(task_id)
+        if member is None or member.work is None:
+            raise NotFoundError(f"the task {task_id} is not in a graph that this task has awaited. Check the id.")
+        return as_json({**member.work, "status": "failed" if member.error else "completed", "result": member.result}, "task")
 
     def _call_graph(self, path: str, fields: dict[str, Any]) -> Any:
         faults = faults_of(fields["call"]["graph"], self.environment.children, self.task.members)[:FAULTS_MAX]

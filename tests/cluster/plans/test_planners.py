@@ -109,3 +109,22 @@ def test_a_plan_whose_worker_starts_late_is_made_again_only_if_the_planner_reads
     site.serve(part)
     site.client.signal("the worker runs", task_id=planner_id)
     assert site.finish(job_id).succeeded and len(calls) == model_calls
+
+
+def test_a_plan_and_a_dry_run_are_checked_against_input_schemas(site):
+    faults = []
+
+    async def planner(ctx, data):
+        refusal = await ctx.plan_faults()
+        await ctx.step("model", faults.append, refusal)
+        return Dag([site.task(part, {"address" if refusal else "adress": "1 Main St"}, name="ship")])
+
+    site.serve(planner, part)
+    site.client.publish_task_type(site.prefix + "part", input_schema={"type": "object", "required": ["address"]})
+    job_id, _ = submit_job(site, planner)
+    assert site.finish(job_id).result == {"ship": "done"}
+    assert len(faults) == 2 and "(the task 'ship')" in faults[1] and "input schema" in faults[1]
+    for submitted, field in [(site.task(part), "/task_data"), (Dag([site.task(part)]), "/tasks/0/task_data")]:
+        [warning] = site.client.plan(submitted)["warnings"]
+        assert warning["field"].startswith(field) and "address" in warning["detail"]
+    assert site.client.plan(site.task(part, {"address": "1 Main St"}))["warnings"] == []

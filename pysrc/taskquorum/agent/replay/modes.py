@@ -7,7 +7,7 @@ own. The engine starts no call by itself, so a step's function is called only if
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 from taskquorum.agent.replay.call import DurableCall
@@ -42,6 +42,10 @@ class Mode(ABC):
     def warning_sink(self) -> WarningSink | None:
         """Returns the receiver of the run's warnings, or None to attach them to the task."""
         return None
+
+    def records_of_other_run(self) -> Iterable[Entry]:
+        """Returns the records outside the journal that later calls may still get."""
+        return ()
 
     def takes_refusal(self, code: str, message: str) -> bool:
         """Returns True if the mode handles this error, with which the engine would fail the task."""

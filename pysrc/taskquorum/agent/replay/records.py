@@ -88,6 +88,7 @@ class Notes(TypedDict, total=False):
     error_key: str  # The key of the extra row with a large error.
     stream_key: str  # The key of the extra row with an unfinished stream.
     lost: str  # The parts of an error that could not be stored.
+    reuses: bool  # The graph is a plan whose completed tasks were left out (steps/plan_reuse.py).
     items: str  # A digest of the items of a map (steps/maps.py).
     keys: dict[str, int]  # The keys that the step has read or written (steps/key_turns.py).
     job: list[Any]  # The key of a provider's background job, and what has been charged for it.

@@ -27,9 +27,10 @@ from taskquorum.agent.runtime.interpreter import broken_probes
 from taskquorum.agent.runtime.memory_waits import resume_time_us
 from taskquorum.agent.runtime.persistence import persist
 from taskquorum.agent.step_errors import failures
-from taskquorum.common.json_values import encode
+from taskquorum.client.task import FaultyDag
+from taskquorum.common.json_values import TooLargeError, encode
 from taskquorum.common.offloading import offload_member, offload_tasks
-from taskquorum.common.protocol import PAYLOAD_BYTES_MAX
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, PAYLOAD_BYTES_MAX
 
 POLL_FIRST_S, POLL_MAX_S = 0.1, 2.0
 """Shortest and longest interval for polling for child results and answers while other branches prevent suspension."""
@@ -40,6 +41,10 @@ KEEP_FROM_ENTRIES = 16
 
 _STATUS: Final[dict[str, Status]] = {"sleep": "sleeping", "child": "called", "question": "asked", "signal": "asked"}
 _UNRECORDED_CODES: Final = ("too_many_steps", "steps_unsupported")
+_TOO_LARGE: Final = (
+    f"the plan is too large, because its tasks have more than {BATCH_BODY_BYTES_MAX >> 20} MiB of JSON. Plan fewer tasks, or "
+    "give them less data"
+)
 
 
 class _Engine(Protocol):
@@ -155,9 +160,17 @@ class Waits:
         try:
             child = await persist(journal.hold, offloaded)
         except Exception as error:  # noqa: BLE001 — the caller receives it.
-            self._engine.deliver_unrecorded(call, for_function(error))
+            if "graph" in wire and isinstance(error, TooLargeError):
+                self._refuse_large_graph(call)
+            else:
+                self._engine.deliver_unrecorded(call, for_function(error))
         else:
             self._write(call, wire | child)
+
+    def _refuse_large_graph(self, call: DurableCall) -> None:
+        """Sends a fault in place of the graph, so that the cluster records the refusal like that of any other plan."""
+        call.request = {"graph": FaultyDag(faults=[_TOO_LARGE]).to_wire()}
+        self.start(call)
 
     def _write(self, call: DurableCall, wire: dict[str, Any]) -> None:
         self._ledger.journal.write(wire).add_done_callback(lambda done: self._on_written(call, wire["status"], done))
@@ -179,7 +192,10 @@ class Waits:
             self._state.deliver_cancel()
             if not self._state.watches_cancel:
                 return
-        if status != "failed" and isinstance(error, TaskFailed) and error.code not in _UNRECORDED_CODES:
+        is_too_large = isinstance(error, TaskFailed) and error.code == "body_too_large"
+        if is_too_large and call.request.get("graph", {}).get("tasks"):
+            self._refuse_large_graph(call)
+        elif status != "failed" and isinstance(error, TaskFailed) and error.code not in _UNRECORDED_CODES:
             call.raised = error
             self._write(call, self._ledger.record_of(call, "failed") | {"error": failures.encode_error(error)})
         else:

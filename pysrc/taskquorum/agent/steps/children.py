@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from taskquorum.agent.exceptions import TaskFailed
@@ -15,6 +15,7 @@ from taskquorum.common.protocol import STEPS_MAX
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
+    from taskquorum.agent.steps.plan_reuse import PlanReuse
 
 GRAPH_NAME: Final = "graph"
 """The name under which an awaited graph is recorded."""
@@ -35,15 +36,21 @@ def draw(state: AttemptState, child: Task | Dag, text: bytes, key: object, match
     return call
 
 
-async def outcomes(state: AttemptState, calls: list[DurableCall]) -> list[Outcome]:
+async def outcomes(state: AttemptState, calls: list[DurableCall], plans: Mapping[DurableCall, PlanReuse]) -> list[Outcome]:
     """Works like `entries.outcomes`, but starts no child unless the journal has room for all."""
     replay = state.ensure_replay()
     if replay.ledger.phase is Phase.LOADING:
         await replay.load()
-    count = len(replay.history.entries) + len(calls) - len(replay.ledger.matcher.unclaimed)
+    count = len(replay.history.entries) + len(calls) + len(plans) - len(replay.ledger.matcher.unclaimed)
     if len(calls) > 1 and count > STEPS_MAX:
         raise too_many()
-    return await entries.outcomes(state, calls)
+    for plan in plans.values():
+        await plan.reduce_graph()
+    found = await entries.outcomes(state, calls)
+    for outcome in found:
+        if outcome.call in plans:
+            plans[outcome.call].add_to(outcome)
+    return found
 
 
 def too_many() -> TaskFailed:

@@ -15,7 +15,7 @@ import contextlib
 import heapq
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 import orjson
@@ -32,6 +32,7 @@ from taskquorum.agent.runtime.callers import call_on
 from taskquorum.agent.step_errors import provider_errors
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.step_inputs.request_digests import UNKNOWN, is_bookkeeping
+from taskquorum.agent.steps import plan_reuse
 from taskquorum.common.json_values import encode, text_of
 from taskquorum.testing.reruns.records import Records, is_model_call
 from taskquorum.testing.reruns.report import TaskRerun, Verdict, excerpt
@@ -107,6 +108,9 @@ class Rerun(Mode):
         call_on(self.engine.loop, self.halt, Finding("not_checked", f"the task needs {what}, {advice}"))
         raise self.engine.ledger.interruption()
 
+    def records_of_other_run(self) -> Iterable[Entry]:
+        return self._records.unused
+
     def warning_sink(self) -> WarningSink:
         return self
 
@@ -118,7 +122,9 @@ class Rerun(Mode):
 
     def _halt_at(self, call: DurableCall) -> None:
         title = _title(call)
-        if call.work is not None and call.work.only_reads:
+        if call.name == plan_reuse.STEP_NAME:
+            self.halt(Finding("not_checked", "a plan that repeats completed tasks has changed"))
+        elif call.work is not None and call.work.only_reads:
             self.halt(Finding("not_checked", "the turn reads a part of its session that it has not recorded"))
         elif call.kind == "effect":
             self.halt(Finding("stopped", f"{title} has no record, and was not called", _request_of(call)))

@@ -97,7 +97,7 @@ class _GraphCall:
         body = self._body
         tenant, budget = state.task_budget(uuid_bytes(self._task_id))
         faults = plan_faults.without_agents(state, self._planning.estimates, tenant, dag.tasks, "")
-        faults += plan_faults.with_wrong_data(state, tenant, dag.tasks, "")
+        faults += plan_faults.with_wrong_data(state, tenant, dag.tasks, lambda position: f"/tasks/{position}")
         estimator = normalize.CostEstimator(tenant, budget if dag.budget is UNSET else dag.budget, self._planning)
         try:
             parent, members = normalize.awaited_graph(dag, estimator)

@@ -13,7 +13,7 @@ class Publication(Struct, forbid_unknown_fields=True):
     """Describes a task type for the people and models that submit it.
 
     `input_schema` is the JSON Schema of a task's data, and `output_schema` that of its result. The cluster checks only the
-    members of awaited graphs and the arguments of MCP tools against `input_schema`.
+    tasks of awaited graphs, plans and dry runs, and the arguments of MCP tools, against `input_schema`.
     """
 
     description: Text = ""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -29,6 +29,9 @@ EXAMINED_MAX: Final = 20
 """Maximum number of tasks whose requirements are compared with the agents one by one."""
 
 _POSITION: Final = re.compile(r"/tasks/(\d+)")
+
+type PointerOf = Callable[[int], str]
+"""Returns the JSON pointer of the task at a position."""
 
 
 def without_agents(
@@ -81,18 +84,18 @@ def _single_requirements(task: TaskSubmit) -> Iterator[tuple[str, Requirements]]
         yield f"the label {name}={value}", Requirements(labels={name: value})
 
 
-def with_wrong_data(native: StateReader, tenant: str, tasks: Sequence[TaskSubmit], base: str) -> list[Fault]:
+def with_wrong_data(native: StateReader, tenant: str, tasks: Sequence[TaskSubmit], pointer_of: PointerOf) -> list[Fault]:
     """Returns a fault for each task whose data violates the schema that is published for its type."""
-    return list(islice(_data_faults(native, tenant, tasks, base), FAULTS_SHOWN_MAX))
+    return list(islice(_data_faults(native, tenant, tasks, pointer_of), FAULTS_SHOWN_MAX))
 
 
-def _data_faults(native: StateReader, tenant: str, tasks: Sequence[TaskSubmit], base: str) -> Iterator[Fault]:
+def _data_faults(native: StateReader, tenant: str, tasks: Sequence[TaskSubmit], pointer_of: PointerOf) -> Iterator[Fault]:
     checks: dict[str, DataCheck] = {}
     for position, task in enumerate(paced(tasks)):
         if task.task_type not in checks:
             publication = catalog.published_type(native, tenant, task.task_type)
             checks[task.task_type] = DataCheck(None if publication is None else publication.input_schema)
-        pointer = f"{base}/tasks/{position}/task_data"
+        pointer = f"{pointer_of(position)}/task_data"
         try:
             checks[task.task_type].check(bytes(task.task_data), pointer)
         except ProblemError as problem:

@@ -145,6 +145,7 @@ def _planned(call: Call, context: NodeContext, plan: _Plan) -> _Plan:
         faults = plan_faults.without_agents(
             call.state, context.estimates, tenant, item.graph.tasks, plan.pointer, is_strict=is_strict
         )
+        faults += plan_faults.with_wrong_data(call.state, tenant, item.graph.tasks, item.graph.pointer)
         refuse([*faults, *preview.missed_deadlines(context.estimates, item)])
     except ProblemError as problem:
         plan.refuse(problem)

@@ -7,7 +7,7 @@ from typing import Any
 
 from taskquorum.common.money import MONEY
 from taskquorum_server._native import StateReader
-from taskquorum_server.features.tasks import estimates
+from taskquorum_server.features.tasks import estimates, plan_faults
 from taskquorum_server.features.tasks.estimates import Estimates
 from taskquorum_server.features.tasks.graphs import Fault, Graph, refuse, single_task_graph
 from taskquorum_server.features.tasks.known_types import TaskTypes
@@ -42,6 +42,8 @@ def missed_deadlines(history: Estimates, item: Submit) -> list[Fault]:
 def dry_run(state: StateReader, planning: NodeContext, item: Submit, strict: bool | None) -> dict[str, Any]:
     """Returns the forecast for a submit without executing it."""
     found, graph, forecasts, plan = _forecast(planning.estimates, item, strict)
+    # These stay warnings in strict mode, because a submit accepts such data.
+    found += [fault.shown() for fault in plan_faults.with_wrong_data(state, item.tenant, graph.tasks, graph.pointer)]
     revision, _, _ = state.task_status(bytes(16))
     shown = estimates.to_json(graph, forecasts, plan)
     currency = {"currency": planning.currency()} if MONEY in shown["cost"] else {}
