@@ -58,10 +58,11 @@ def retry(
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Run a failed or parked task again, keeping its recorded steps.
+    """Run a failed, cancelled or parked task again, keeping its recorded steps.
 
-    For a graph that has finished, the tasks that did not complete run again. With filters instead of an id, all
-    matching tasks are retried.
+    For a graph that has finished, the tasks that did not complete run again. For a completed task, its failed
+    children run again, and then the steps that followed them. With filters instead of an id, all matching tasks
+    are retried.
     """
     check_target(task_id, filters, data, budget, max_cost, from_step, result)
     if task_id is None:

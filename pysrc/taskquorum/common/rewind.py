@@ -1,12 +1,12 @@
 """Works out what a retry or a fork does to a task's recorded steps, given the rows of `GET /tasks/{id}/steps`.
 
-The rules are those of `rust/machine/src/steps/rewind.rs`. The server uses them for previews, and `taskquorum.testing` for its
-in-memory journal.
+The rules are those of `rewind.rs` and `tolerated_failures.rs` in `rust/machine/src/steps`. The server uses them for previews,
+and `taskquorum.testing` for its in-memory journal.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, Literal
 
 from taskquorum.errors import InvalidError
@@ -69,6 +69,38 @@ def rewound(rows: Rows, start: EntryId) -> list[EntryId]:
     ended = [entry for entry in around if {"order", "cancelled_after"} & rows[entry].keys()]
     later = {entry for entry, row in rows.items() if any(_follows(row, rows[one]) for one in (start, *ended[:1]))} | {start}
     return sorted(with_nested(rows, later) | set(around), key=lambda entry: position(rows[entry]))
+
+
+def is_failed_child(row: Mapping[str, Any]) -> bool:
+    """Returns whether a child task, a graph or an item of a long `gather` has failed while the function waited for it."""
+    return row["status"] == "failed" and is_awaited(row)
+
+
+def is_awaited(row: Mapping[str, Any]) -> bool:
+    """Returns whether the row has children for which the function has not stopped waiting."""
+    return "kind" in row and _has_children(row) and "cancelled_after" not in row
+
+
+def _has_children(row: Mapping[str, Any]) -> bool:
+    return "child_id" in row or "map_size" in row
+
+
+def rewound_to_calls(rows: Rows, calls: Collection[EntryId]) -> tuple[list[EntryId], list[EntryId]]:
+    """Returns what a retry does to a completed task that has tolerated failures in these calls.
+
+    The first list has the entries that are undone. The second has the calls that continue their children, the earliest first.
+    """
+    first, *others = sorted(calls, key=lambda entry: position(rows[entry]))
+    undone = set(rewound(rows, first)) - {first}
+    continued = [first, *(entry for entry in others if entry not in undone)]
+    undone.update(outer for entry in continued for outer in enclosing(rows, entry))
+    return sorted(undone, key=lambda entry: position(rows[entry])), continued
+
+
+def has_run_work(row: Mapping[str, Any]) -> bool:
+    """Returns whether the row is a step or an effect that has run. One that ran after a cancellation prevents a plain retry."""
+    is_work = row.get("kind", "step") in ("step", "effect") and not _has_children(row)
+    return is_work and row["status"] in (*OUTCOMES, "begun")
 
 
 def with_nested(rows: Rows, outer: Iterable[EntryId]) -> set[EntryId]:

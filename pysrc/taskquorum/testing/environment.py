@@ -192,7 +192,7 @@ class TaskEnvironment:
         environment = cls(**options)
         environment._restore(loaded)
         store = environment._task.memory.store
-        if loaded.task["status"] == "failed":
+        if loaded.task["status"] in ("failed", "cancelled"):
             reopen_for_retry(store)
         for entry in [entry for entry, row in store.rows.items() if row["status"] == "called"]:
             store.reopen(entry, status="open")  # The child runs in the cluster, so the function has to start it again here.

@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from taskquorum.common.json_values import encode
-from taskquorum.common.rewind import numbered, position
+from taskquorum.common.rewind import has_run_work, is_failed_child, numbered, position
 from taskquorum.common.yes_or_no import YES_OR_NO, not_yes_or_no, question_id_needed
 from taskquorum.errors import ConflictError, NotFoundError, StaleEpochError
-from taskquorum.testing.step_retry import reopen_for_retry, rewind
+from taskquorum.testing.step_retry import reopen_for_retry, rewind, rewind_to_calls
 from taskquorum.testing.step_store import EntryId, StepStore, seconds_of, validate_question
 
 ENDED: Final = ("completed", "failed", "cancelled")
@@ -46,6 +46,8 @@ class MemoryTask:
         self._has_steps = False
         self._has_forgotten_steps = False
         self._is_last_attempt = False
+        self._cancelled_at_number: int | None = None
+        """The number of the journal's last row when the task was cancelled."""
         self._shown: dict[int, int] = {}
         """For each epoch, the id of the question that was shown in the task's `waits_for` field."""
         self._last_shown: int | None = None
@@ -292,6 +294,8 @@ class MemoryTask:
         return next(entry for entry, found in self.store.questions.items() if found["id"] == question["id"])
 
     def _cancel(self, kill: bool) -> None:
+        if self._cancelled_at_number is None:
+            self._cancelled_at_number = self.store.last_number
         self.cancel_requested = True
         if kill or not (self.status in ("running", "cancelling") or self._may_clean_up):
             self.status = "cancelled"
@@ -313,22 +317,34 @@ class MemoryTask:
         self.store.open_calls.clear()
 
     def _retry(self, body: Mapping[str, Any]) -> dict[str, Any]:
-        if self.status not in (ENDED if "from_step" in body else ("failed",)):
+        rows = self.store.rows
+        has_step = "from_step" in body
+        may_have_tolerated = self.status == "completed" and not has_step
+        tolerated = [entry for entry, row in rows.items() if may_have_tolerated and is_failed_child(row)]
+        if self.status not in ENDED or (may_have_tolerated and not tolerated):
             raise ConflictError(
                 f"the task is {self.status} and cannot be retried. Retry a failed task, or pass from_step for any finished task.",
                 code="wrong_state",
                 task_status=self.status,
             )
-        if self._outdates_checkpoint(body) and not self._has_forgotten_steps:
+        if self.status == "cancelled" and not has_step:
+            self._check_no_cleanup()
+        starts = [numbered(rows, body["from_step"])] if has_step else tolerated
+        if self._outdates_checkpoint(starts, "task_data" in body) and not self._has_forgotten_steps:
             self.checkpoint = None
             self.store.checkpoint_number = 0
             self.store.rewound_after = self.store.rewound_after and 0
-        response = {"kept": rewind(self.store, body["from_step"], self.status == "completed")} if "from_step" in body else {}
+        response = {}
+        if has_step:
+            response["kept"] = rewind(self.store, body["from_step"], self.status == "completed")
+        elif tolerated:
+            response["kept"] = rewind_to_calls(self.store, tolerated)
         if self._has_steps:
             reopen_for_retry(self.store)
         self.status = "ready"
         self.error = None
         self.cancel_requested = False
+        self._cancelled_at_number = None
         self.old_question = None
         self._awaited = {}
         self._may_clean_up = False
@@ -338,10 +354,20 @@ class MemoryTask:
         self.store.data_version += "task_data" in body and bool(self.store.rows)
         return response
 
-    def _outdates_checkpoint(self, retry: Mapping[str, Any]) -> bool:
-        rows = self.store.rows
-        follows_step = "from_step" in retry and self.store.checkpoint_number >= position(rows[numbered(rows, retry["from_step"])])
-        return self.checkpoint is not None and (follows_step or "task_data" in retry)
+    def _check_no_cleanup(self) -> None:
+        if self._cancelled_at_number is None:
+            return
+        for row in self.store.rows.values():
+            if row["number"] > self._cancelled_at_number and has_run_work(row):
+                raise ConflictError(
+                    f"the task cannot be resumed, because the step {row['name']!r} ran after its cancellation and may have "
+                    "undone earlier ones. Pass from_step with the first step that was undone, or else with that step.",
+                    code="wrong_state",
+                )
+
+    def _outdates_checkpoint(self, starts: list[EntryId], has_new_data: bool) -> bool:
+        follows_step = any(self.store.checkpoint_number >= position(self.store.rows[entry]) for entry in starts)
+        return self.checkpoint is not None and (follows_step or has_new_data)
 
 
 def check_answer(question: Mapping[str, Any], value: Any) -> None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from taskquorum.common.rewind import EntryId, enclosing, entry_id, numbered, position, reopens_at_retry, rewound
+from taskquorum.common.rewind import EntryId, enclosing, entry_id, numbered, position, reopens_at_retry, rewound, rewound_to_calls
 from taskquorum.testing.step_store import StepStore
 
 
 def reopen_for_retry(store: StepStore) -> None:
-    """Prepares the journal of a failed task for a manual retry.
+    """Prepares the journal of a failed or cancelled task for a manual retry.
 
     Failed and cancelled calls that no later call depends on are reset so that they run again, and so are unfinished waits.
     """
@@ -42,8 +42,20 @@ def _is_reopened(store: StepStore, entry: EntryId) -> bool:
 def rewind(store: StepStore, from_step: int, has_returned: bool) -> list[dict[str, Any]]:
     """Deletes an entry, the entries nested in it and the entries called after its outcome. Returns the effects that were kept."""
     start = numbered(store.rows, from_step)
-    around = enclosing(store.rows, start)
-    affected = rewound(store.rows, start)
+    return _undo(store, rewound(store.rows, start), set(enclosing(store.rows, start)), has_returned)
+
+
+def rewind_to_calls(store: StepStore, calls: list[EntryId]) -> list[dict[str, Any]]:
+    """Resets a completed task's failed calls, and deletes the entries that followed. Returns the effects that were kept."""
+    affected, continued = rewound_to_calls(store.rows, calls)
+    around = {outer for entry in continued for outer in enclosing(store.rows, entry)}
+    kept = _undo(store, affected, around, has_returned=True)
+    for entry in continued:
+        store.reopen(entry, status="open")
+    return kept
+
+
+def _undo(store: StepStore, affected: list[EntryId], around: set[EntryId], has_returned: bool) -> list[dict[str, Any]]:
     store.generation += 1
     store.rewound_after = store.checkpoint_number
     if has_returned:

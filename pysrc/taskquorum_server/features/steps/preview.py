@@ -12,9 +12,10 @@ from taskquorum.common import rewind
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.protocol import SETTLED_STATUSES
 from taskquorum.errors import ConflictError, InvalidError
+from taskquorum_server.features.steps import plain_retry
 from taskquorum_server.features.steps.schema import Preview, PreviewedStep
 from taskquorum_server.features.tasks.wait import unknown_task
-from taskquorum_server.http import reads
+from taskquorum_server.http import reads, rejection_text
 from taskquorum_server.http.call import Call
 
 
@@ -41,10 +42,15 @@ class Recorded(NamedTuple):
     generation: int
     rows: dict[rewind.EntryId, dict[str, Any]]
     has_new_inputs: bool
+    without_step: plain_retry.PlainRetry
 
     def check_retry(self, has_step: bool) -> None:
-        """Raises ConflictError if the task's status does not allow a retry."""
-        if self.status not in SETTLED_STATUSES or (self.status == "completed" and self.rows and not has_step):
+        """Raises ConflictError if the task's status or its cleanup does not allow a retry."""
+        if not has_step and (cleanup_step := self.without_step.cleanup_step) is not None:
+            raise ConflictError(rejection_text.of_reason("cleanup_has_run", (cleanup_step,)), code="wrong_state")
+        has_failures = self.without_step.tolerated or self.without_step.has_failed_options
+        needs_step = self.status == "completed" and self.rows and not has_failures
+        if self.status not in SETTLED_STATUSES or (needs_step and not has_step):
             advice = (
                 "Retry it from a step (--from-step)" if self.status == "completed" else "Cancel it first (`taskquorum cancel`)"
             )
@@ -63,7 +69,7 @@ class Recorded(NamedTuple):
         return entry
 
 
-def read_recorded(call: Call, task_id: str, is_fork: bool, then: Callable[[Recorded], None]) -> None:
+def read_recorded(call: Call, task_id: str, is_fork: bool, then: Callable[[Recorded], None], *, has_step: bool = True) -> None:
     """Reads a task's status and all its steps, and passes them to `then`."""
     raw = uuid_bytes(task_id)
     state = call.state
@@ -84,9 +90,9 @@ def read_recorded(call: Call, task_id: str, is_fork: bool, then: Callable[[Recor
             after = page.next_after
         if task is None:
             raise unknown_task()
-        return Recorded(
-            revision, msgspec.json.decode(task, type=_Task).status, generation, rows, state.has_new_inputs(raw, not is_fork)
-        )
+        status = msgspec.json.decode(task, type=_Task).status
+        without_step = plain_retry.PlainRetry() if has_step else plain_retry.predict(state, task_id, rows)
+        return Recorded(revision, status, generation, rows, state.has_new_inputs(raw, not is_fork), without_step)
 
     call.read(lambda: reads.run(call, read, then))
 
@@ -108,6 +114,8 @@ def preview(call: Call) -> None:
             detail = "the task's steps are outdated, because a dependency has been retried. Retry the task without a result"
             raise ConflictError(detail, code="wrong_state", task_status=recorded.status)
         undone = set() if start is None else set(rewind.rewound(rows, start))
+        if tolerated := recorded.without_step.tolerated:
+            undone.update(*rewind.rewound_to_calls(rows, tolerated))
         undone |= rewind.based_on_inputs(rows) if recorded.has_new_inputs else set()
         actions = rewind.actions(
             rows, undone, has_returned=recorded.status == "completed", keeps_waits=recorded.status == "parked" and not is_fork
@@ -118,7 +126,7 @@ def preview(call: Call) -> None:
             actions[replaced] = "replace"
         call.object(_summary(recorded, actions, undone), recorded.revision)
 
-    read_recorded(call, call.task_id(), is_fork, show)
+    read_recorded(call, call.task_id(), is_fork, show, has_step=number is not None)
 
 
 def _summary(recorded: Recorded, actions: dict[rewind.EntryId, rewind.Action], undone: set[rewind.EntryId]) -> Preview:
