@@ -51,6 +51,19 @@ def test_a_fixed_time_that_is_repeated_runs_once() -> None:
     assert due("*/30 * * * *", "2026-10-25T00:15:00Z", 4) == ["25 00:30", "25 01:00", "25 01:30", "25 02:00"]
 
 
+def test_a_change_of_half_an_hour_loses_no_run() -> None:
+    """Clocks on Lord Howe Island go from UTC+11 to UTC+10:30 on 5 April 2026, and back on 4 October."""
+    assert due("0 */6 * * *", "2026-04-04T12:00:00Z", 3, "Australia/Lord_Howe") == ["04 13:00", "04 19:30", "05 01:30"]
+    assert due("0 */6 * * *", "2026-10-03T12:00:00Z", 3, "Australia/Lord_Howe") == ["03 13:30", "03 19:00", "04 01:00"]
+
+
+@pytest.mark.parametrize(("weekdays", "advised"), [("MON-SUN", "1-7"), ("sat-sun", "6-7")])
+async def test_a_range_that_ends_on_sunday_is_refused_with_one_that_works(api: Api, weekdays: str, advised: str) -> None:
+    refused = await api.call("PUT", "/schedules/s", {"cron": f"0 9 * * {weekdays}", "task": {"task_type": "t"}})
+    assert f"Write {advised} instead of {weekdays}" in refused.json["detail"]
+    assert due(f"0 9 * * {advised}", "2026-01-03T00:00:00Z", 2, "UTC") == ["03 09:00", "04 09:00"]
+
+
 @pytest.mark.parametrize("after", ["2026-03-28T12:00:00Z", "2026-10-24T12:00:00Z", "2026-10-25T01:10:00Z"])
 @pytest.mark.parametrize("expression", ["30 2 * * *", "*/30 * * * *", "15 * * * *"])
 def test_seconds_change_nothing_about_daylight_saving(expression, after):

@@ -142,6 +142,7 @@ def _environment(context: Context, folder: Path) -> dict[str, str]:
         "TASKQUORUM_TASK_TYPE": context.task_type,
         "TASKQUORUM_ATTEMPT": str(context.attempt),
         "TASKQUORUM_FENCE": str(context.fence),
+        "TASKQUORUM_DUE_AT": "" if context.due_at is None else context.due_at.isoformat().replace("+00:00", "Z"),
         "TASKQUORUM_DEVICES": ",".join(map(str, context.devices)),
     }
 

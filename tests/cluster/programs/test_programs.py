@@ -95,6 +95,14 @@ def test_the_program_receives_dependencies_blobs_and_its_own_arguments(commands:
     assert (data["$blob"], inputs) == (blob.sha256, {"a": [1, {}, f"--help -- {ids['a']}"]})
 
 
+def test_a_scheduled_program_receives_its_due_time(commands: Commands) -> None:
+    start_script(commands, 'echo "\\"$TASKQUORUM_DUE_AT\\""')
+    commands.client.put_schedule(commands.task_type, Task(commands.task_type), cron="0 6 29 2 *")
+    backfill = commands.client.run_schedule(commands.task_type, due_at="2024-02-29T07:00:00+01:00")
+    assert commands.client.wait(backfill.id, timeout_s=WAIT_S).result == "2024-02-29T06:00:00Z"
+    assert commands.run(1).result == ""
+
+
 def test_exit_codes_decide_the_outcome(commands: Commands) -> None:
     script = """read code
     [ "$code" = 9 ] && kill -9 $$

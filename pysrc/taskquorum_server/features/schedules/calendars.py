@@ -11,7 +11,9 @@ and runs in both repeated hours.
 from __future__ import annotations
 
 import itertools
+import re
 import uuid
+from collections import deque
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
@@ -30,6 +32,9 @@ from taskquorum_server.process.turns import paced
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SECOND_US: Final = 1_000_000
 _LOOK_BACK_US_MAX: Final = 400 * 86_400 * _SECOND_US
+_LOOK_AHEAD_YEARS: Final = 50
+_WEEKDAYS: Final = ("MON", "TUE", "WED", "THU", "FRI", "SAT")
+_RANGE_TO_SUNDAY: Final = re.compile(f"({'|'.join(_WEEKDAYS)})-SUN", re.IGNORECASE)
 _NAMESPACE: Final = uuid.UUID("6f0f5bd2-6c0b-5d67-9c4e-2f2f2f0b6a11")
 """The UUID namespace of task ids derived from a schedule and a due time. It must never change."""
 _SINGLE_USE_MEMBERS: Final = ("id", "idempotency_key", "not_before", "deadline")
@@ -71,10 +76,38 @@ def due_times_after(schedule: Schedule, after_us: int) -> Iterator[int]:
     start = (_EPOCH + timedelta(microseconds=after_us, minutes=-1)).astimezone(zone_named(schedule.timezone))
     seconds = sorted(_parsed(cron, start).seconds)
     # cronsim applies the rules for daylight saving time only to five fields, so the seconds are added afterwards.
-    minutes = _parsed(" ".join(cron.split()[-5:]), start)
+    fields = cron.split()[-5:]
+    follows_wall_clock = fields[0].startswith("*") or fields[1].startswith("*")
+    minutes = _wall_clock_minutes(" ".join(fields), start) if follows_wall_clock else _parsed(" ".join(fields), start)
     moments = (wall_us(minute) + second * _SECOND_US for minute in minutes for second in seconds)
     # When the clocks go back, an hour repeats, and the first matches may be in the past.
     return (at for at in moments if at > after_us)
+
+
+def _wall_clock_minutes(cron: str, start: datetime) -> Iterator[datetime]:
+    """Yields the matching minutes in the order in which the clock shows them, including some before `start` in a repeated hour.
+
+    cronsim gets no time zone here, because it skips matches after a change of half an hour, as on Lord Howe Island.
+    """
+    first = start.replace(tzinfo=None) - abs(_clock_change(start))
+    repeated: deque[datetime] = deque()
+    for local in _parsed(cron, first):
+        if local.year > start.year + _LOOK_AHEAD_YEARS:
+            break
+        minute = local.replace(tzinfo=start.tzinfo, fold=0)
+        while repeated and repeated[0].timestamp() < minute.timestamp():
+            yield repeated.popleft()
+        change = _clock_change(minute)
+        if change >= timedelta():
+            yield minute
+        if change > timedelta():
+            repeated.append(minute.replace(fold=1))
+    yield from repeated
+
+
+def _clock_change(moment: datetime) -> timedelta:
+    """Returns a positive duration if the clock shows this time twice, a negative one if it skips it, and otherwise zero."""
+    return moment.replace(fold=1).astimezone(UTC) - moment.replace(fold=0).astimezone(UTC)
 
 
 def is_at_most_hourly(schedule: Schedule) -> bool:
@@ -89,11 +122,14 @@ def _parsed(cron: str, start: datetime) -> CronSim:
     try:
         return CronSim(cron, start)
     except CronSimError as error:
-        raise InvalidError(
-            f"{cron!r} is not a cron expression: {error}. Use five fields (minute, hour, day, month, weekday), "
-            "such as '30 2 * * *'",
-            field="/cron",
-        ) from None
+        raise InvalidError(f"{cron!r} is not a cron expression: {error}. {_advice(cron)}", field="/cron") from None
+
+
+def _advice(cron: str) -> str:
+    if found := _RANGE_TO_SUNDAY.search(cron):
+        first = _WEEKDAYS.index(found[1].upper()) + 1
+        return f"SUN counts as 0, so it cannot end a range. Write {first}-7 instead of {found[0]}"
+    return "Use five fields (minute, hour, day, month, weekday), such as '30 2 * * *'"
 
 
 def due_times_until(schedule: Schedule, until_us: int) -> Iterator[int]:
