@@ -99,7 +99,7 @@ test("a cancelled long list resumes, and a fork shares its results", async (t) =
     return ctx.step("count", () => results.length);
   });
   const { id } = await client.submit(type);
-  await until(async () => (await client.get(id)).progress === COUNT / (COUNT + 1));
+  await until(async () => Number((await client.get(id)).progress) > 0.999); // Only the gate is left.
   await client.cancel(id);
   assert.equal((await client.wait(id)).status, "cancelled");
   serve(t, () => 0, {}, gate.task_type);
