@@ -5,7 +5,7 @@ import { type CallOptions, fingerprint } from "../replay/call.ts";
 import { refusal, StepError } from "../replay/failures.ts";
 import type { Run } from "../replay/run.ts";
 import { callMap, MAP_NAME } from "./map.ts";
-import { MapList } from "./map-list.ts";
+import { checkListSize, MapList } from "./map-list.ts";
 import { type Child, encodeChild } from "./requests.ts";
 import { callTask } from "./task.ts";
 
@@ -22,6 +22,7 @@ export function isList(value: unknown): value is Children {
 
 /** `version` is the version of the agent. */
 export function callList(run: Run, list: Children, options: ListOptions, version: string | undefined): Promise<unknown[]> {
+  if (Array.isArray(list)) checkListSize(list.length); // Encoding a million children first would take seconds.
   const { returnErrors = false, ...callOptions } = options;
   const rest = Iterator.from(list);
   const first = takeFrom(rest, ENTRIES_MAX + 1);

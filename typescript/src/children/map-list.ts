@@ -21,10 +21,7 @@ export class MapList {
   constructor(run: Run, children: Iterable<Child>) {
     const identities: string[] = [];
     for (const child of children) {
-      if (this.size === ITEMS_MAX) {
-        const remedy = "Split the list, or give each child several items";
-        throw refusal("too_many_steps", `ctx.call takes at most 1,000,000 children. ${remedy}`);
-      }
+      checkListSize(this.size + 1);
       this.#add(encodeChild(run, child));
       identities.push(fingerprint([child.name, typeOf(child.task_type), child.task_data], "a child"));
     }
@@ -57,6 +54,11 @@ export class MapList {
     const previous = this.#items.at(-1);
     this.#items.push(previous?.fields === item.fields ? { ...previous, data: item.data } : item);
   }
+}
+
+export function checkListSize(size: number): void {
+  if (size <= ITEMS_MAX) return;
+  throw refusal("too_many_steps", "ctx.call takes at most 1,000,000 children. Split the list, or give each child several items");
 }
 
 /** An item's mark is the fingerprint of its identity. That of a repeated item also covers the number of equal items before it. */
