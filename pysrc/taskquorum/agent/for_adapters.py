@@ -4,11 +4,13 @@ It never hands out the replay engine or an attempt's state. It is not a public A
 """
 
 from taskquorum.agent.attempt.output import batch_s
+from taskquorum.agent.context import current
 from taskquorum.agent.exceptions import is_budget_exhausted
 from taskquorum.agent.replay.branches import running_step
 from taskquorum.agent.replay.call import Default, ElasticEstimate, ModelWork, Preview
 from taskquorum.agent.replay.watching import ASSIGNMENTS, CONTEXT_VARIABLE
 from taskquorum.agent.runtime.callers import StreamFuture, call_on, run_in_thread, running_loop, spawn
+from taskquorum.agent.runtime.thread_pools import follow_submits, submitter
 from taskquorum.agent.runtime.tracebacks import traceback_of
 from taskquorum.agent.step_errors import provider_errors
 from taskquorum.agent.step_errors.error_keys import KeyMask, masked_text
@@ -87,9 +89,11 @@ __all__ = [
     "charge_job",
     "charge_observed",
     "check_may_run",
+    "current",
     "digest_of",
     "end_attempt",
     "expect_report",
+    "follow_submits",
     "has_acted_outside",
     "has_changed_items",
     "has_completed_effect",
@@ -127,6 +131,7 @@ __all__ = [
     "session_reads",
     "short_digest",
     "spawn",
+    "submitter",
     "task_function",
     "traceback_of",
     "unreported_effects",

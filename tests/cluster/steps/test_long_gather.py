@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from taskquorum import ConflictError, Dag, StepFailed, TaskFailed
-from taskquorum.agent.runtime import whole_results
+from taskquorum.agent.steps import whole_results
 from tests.support.fleet import fleet_of, sibling
 from tests.support.waiting import TIMEOUT_S
 
@@ -62,6 +62,7 @@ async def test_a_long_list_is_one_step_with_every_result_in_order(shared, functi
         state = await fleet.run(function)
         [step] = await fleet.client.steps(state.id)
     assert state.result == [2 * number for number in numbers]
+    assert state.raw["requirements"]["labels"]["taskquorum.maps"] == "true"
     assert (step["name"], step["map_size"], items.runs.total(), state.warnings) == ("ctx.gather", count + 2, count + 2, [])
 
 

@@ -88,7 +88,10 @@ export function settle(options: AgentOptions): [Connection, Settings] {
   settings.labels = {
     ...settings.labels,
     ...given,
-    ...{ "taskquorum.steps": "true", [JOURNAL_LABEL]: "typescript", "taskquorum.stop_ms": String(STOP_MS) },
+    "taskquorum.steps": "true",
+    "taskquorum.maps": "true",
+    "taskquorum.stop_ms": String(STOP_MS),
+    [JOURNAL_LABEL]: "typescript",
     // Replace `|` and `!`, which mean "or" and "not" when a task requires a label.
     ...(version && { "taskquorum.version": version.replace(/[|!]/g, "_") }),
     ...(settings.pin && { "taskquorum.pin": "true" }),

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from taskquorum.agent.attempt.emitting import Emitter
 from taskquorum.agent.attempt.hold import Hold
+from taskquorum.agent.attempt.key_turns import KeyTurns
 from taskquorum.agent.attempt.progress import Progress
 from taskquorum.agent.attempt.release import release_steps
 from taskquorum.agent.attempt.session_changes import SessionChanges
@@ -30,7 +31,6 @@ from taskquorum.agent.replay.lineage import Lineage
 from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.agent.replay.warnings import WarningSink
 from taskquorum.agent.runtime.callers import Reply, call_on, running_loop
-from taskquorum.agent.steps.key_turns import KeyTurns
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.lease import Key, Lease
 from taskquorum.common.offloading import BlobAccess

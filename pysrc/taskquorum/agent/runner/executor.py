@@ -33,7 +33,7 @@ from taskquorum.agent.runner.sentry_scope import sentry_scope
 from taskquorum.agent.runner.tracing import running
 from taskquorum.agent.runtime.callers import is_async, unfinished_calls
 from taskquorum.agent.runtime.persistence import persist
-from taskquorum.agent.runtime.whole_results import ResultRoom, whole_result
+from taskquorum.agent.steps.whole_results import ResultRoom, whole_result
 from taskquorum.agent.type_defaults import TypeDefaults
 from taskquorum.client.transport import Link
 from taskquorum.common.blob import OffloadedValue

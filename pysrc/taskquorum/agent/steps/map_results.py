@@ -12,9 +12,9 @@ import orjson
 from taskquorum.agent.exceptions import StepFailed, TaskFailed
 from taskquorum.agent.replay.call import Outcome
 from taskquorum.agent.runtime.persistence import persist
-from taskquorum.agent.runtime.whole_results import ResultRoom, offloaded_sizes, whole_result
 from taskquorum.agent.steps import entries
 from taskquorum.agent.steps.map_list import MapList
+from taskquorum.agent.steps.whole_results import ResultRoom, offloaded_sizes, whole_result
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final, TypedDict
 from taskquorum.agent.attempt.requests import for_attempt
 from taskquorum.agent.replay.call import DurableCall, Outcome, Work
 from taskquorum.agent.runtime.callers import await_from
-from taskquorum.agent.runtime.whole_results import ResultRoom, whole_result
 from taskquorum.agent.step_inputs.request_digests import bookkeeping
 from taskquorum.agent.steps import entries
+from taskquorum.agent.steps.whole_results import ResultRoom, whole_result
 from taskquorum.client.plans import cycle_fault
 from taskquorum.common.json_values import decode
 from taskquorum.errors import NotFoundError

@@ -16,9 +16,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, 
 from typing import Any, Final, Protocol
 
 from taskquorum import Context
-from taskquorum.agent.context import current
-from taskquorum.agent.for_adapters import running_loop
-from taskquorum.agent.runtime.thread_pools import follow_submits, submitter
+from taskquorum.agent.for_adapters import current, follow_submits, running_loop, submitter
 from taskquorum.common.patches import Patch
 from taskquorum.integrations.models.apis import api_of
 from taskquorum.integrations.models.endpoints import Json

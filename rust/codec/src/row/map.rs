@@ -6,6 +6,9 @@ use super::AgentRow;
 use crate::command::{Amount, Entry, StepId, TaskSpec};
 use crate::id::TaskId;
 
+/// The label of an agent that can replay a map. Any other would call each of its children anew.
+pub const MAPS_LABEL: &str = "taskquorum.maps";
+
 /// One *round* of a map: the time from the first page of its list until its last child has ended. A retry begins a new round.
 ///
 /// The row is keyed by the parent's id and the revision of that first page, which also identifies the round.
@@ -36,6 +39,9 @@ pub struct MapRow {
     /// The cluster time at which the round was given up, or 0. Its remaining pages are then deleted bit by bit.
     #[prost(uint64, tag = "10")]
     pub dropped_cluster_us: u64,
+    /// The size of the pages that have been sent.
+    #[prost(uint64, tag = "11")]
+    pub bytes: u64,
 }
 
 impl MapRow {

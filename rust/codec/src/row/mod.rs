@@ -57,7 +57,7 @@ pub use lease::LeaseRow;
 pub use live::{each_live_task, live_ranges};
 pub use lock::{LockHold, LockRow, LockWait};
 pub use lost_claims::LostClaimsRow;
-pub use map::{MapMembership, MapPage, MapRow};
+pub use map::{MAPS_LABEL, MapMembership, MapPage, MapRow};
 pub use member::{DrainState, MemberRole, MemberRow, MemberState};
 pub use memory::{MemoryAdmission, MemoryEntries, MemoryWait};
 pub use negotiation::{BidRow, NegotiationRow};

@@ -66,6 +66,7 @@ fn map_samples() -> [Sample; 4] {
         failed: 5,
         page: 4,
         dropped_cluster_us: 3,
+        bytes: 10,
     };
     let page = MapPage {
         tasks: vec![TaskSpec::default()],

@@ -4,7 +4,7 @@
 //! [`super::maps`] then creates the children.
 
 use codec::command::{CallMap, Entry, StepId, StepState};
-use codec::row::{self, AgentRow, MapPage, MapRow, Status, StepRow, key};
+use codec::row::{self, AgentRow, MAPS_LABEL, MapPage, MapRow, Status, StepRow, key};
 use codec::{Outcome, Refusal, StepOutcome, TaskId};
 
 use crate::admission::budget::Funding;
@@ -14,7 +14,7 @@ use crate::core::values::decoded;
 use crate::state::entities::Entity;
 use crate::steps::map_children::derived_id;
 use crate::steps::record::{check_entry, check_reads, check_step_id, described};
-use crate::steps::rows::in_state;
+use crate::steps::rows::{in_state, require_label};
 use crate::tasks::attempts::AttemptRef;
 use crate::tasks::submit::{Shape, check_spec};
 
@@ -50,7 +50,11 @@ impl ApplyContext<'_> {
             entry: command.entry.clone().map(|entry| Entry { notes: Vec::new(), ..entry }),
             agent: Some(AgentRow { labels: agent.labels.clone(), task_types: agent.task_types.clone(), ..AgentRow::default() }),
         };
-        self.state.write_value(key::map_page(id, round, map.stored), None, Some(row::encode(&page)));
+        let value = row::encode(&page);
+        map.bytes += value.len() as u64;
+        let (row, state) = self.task_and_state(id)?;
+        state.check_tenant_steps(&row.tenant, map.bytes)?;
+        state.write_value(key::map_page(id, round, map.stored), None, Some(value));
         map.stored += u32::try_from(command.tasks.len()).unwrap_or_default();
         self.state.upsert(MapRow::name(id, round), map.clone());
         if map.is_running() {
@@ -104,6 +108,9 @@ impl ApplyContext<'_> {
     }
 
     fn record_map(&mut self, id: TaskId, step: &StepId, map: &MapRow, command: &CallMap) -> ApplyResult {
+        if self.has_label(&command.agent_id, MAPS_LABEL) {
+            require_label(self.task(id)?, MAPS_LABEL);
+        }
         self.note_version(id)?;
         self.track_effects(id)?;
         self.note_children_added(id)?;

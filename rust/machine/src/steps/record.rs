@@ -161,7 +161,7 @@ impl ApplyContext<'_> {
         Ok(id)
     }
 
-    fn has_label(&self, agent_id: &str, key: &str) -> bool {
+    pub(super) fn has_label(&self, agent_id: &str, key: &str) -> bool {
         self.agents.row(agent_id).labels.iter().any(|label| label.key == key && label.value == "true")
     }
 

@@ -18,6 +18,7 @@ mod effort;
 mod groups;
 mod journal_limits;
 mod load;
+mod maps;
 mod old_logs;
 mod property;
 mod proposers_of_members;

@@ -434,3 +434,25 @@ fn a_task_that_releases_its_claims_at_a_wait_resumes_after_another_writer() {
                  | assign u a | complete u | answer t 1 true | assign t a";
     assert!(last_output(15, lines).contains("t assigned"));
 }
+
+#[test]
+fn an_old_log_kills_the_losers_of_a_race() {
+    let lines = "agent a slots=2 | dag g join=any ; left ; right | assign left a | assign right a | complete right | show left";
+    assert!(last_output(14, lines).starts_with("> cancelled"));
+    assert!(last_output(15, lines).starts_with("> cancelling"));
+}
+
+#[test]
+fn an_old_log_starts_a_cleanup_beside_a_live_branch() {
+    let lines = "agent a | dag g ; bad attempts=1 ; slow ; merge after=bad,slow ; cleaner after=merge on=run | assign bad a \
+                 | fail bad | show cleaner";
+    assert!(last_output(14, lines).starts_with("> ready"));
+    assert!(last_output(15, lines).starts_with("> blocked"));
+}
+
+#[test]
+fn an_old_log_does_not_resume_a_cancelled_task() {
+    let lines = "submit t | cancel t | retry t | show t";
+    assert!(last_output(14, lines).starts_with("> cancelled"));
+    assert!(last_output(15, lines).starts_with("> ready"));
+}
