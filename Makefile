@@ -595,6 +595,7 @@ sim-cut: sim-build
 	$(SIM) --profile support --voters 3,5 --first 1 --seeds $(call seeds,60) --threads $(CORES)
 	$(SIM) --profile lagging --voters 3,5 --first 1 --seeds $(call seeds,30) --threads $(CORES)
 	$(SIM) --profile sick --voters 3,5 --first 1 --seeds $(call seeds,60) --threads $(CORES)
+	$(SIM) --profile reuse --voters 3,5 --first 1 --seeds $(call seeds,60) --threads $(CORES)
 
 ##: mutants	Check that the simulator finds every planted bug [ONLY=name SEEDS_MAX=5000]
 .PHONY: mutants

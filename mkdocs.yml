@@ -41,6 +41,7 @@ nav:
       - Coordinating agents:
           - guides/fleets.md
           - guides/graphs.md
+          - guides/reuse.md
           - guides/keys.md
           - guides/locks.md
           - guides/conflicts.md

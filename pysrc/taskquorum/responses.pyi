@@ -236,6 +236,9 @@ class Child(TypedDict):
     concurrency: NotRequired[Concurrency]
     rate_limit: NotRequired[RateLimit]
     gang: NotRequired[Gang]
+    reuse: NotRequired[str]
+    reused_from: NotRequired[str]
+    awaits_equal: NotRequired[bool]
     clone_id: NotRequired[str]
     clone_of: NotRequired[str]
     fetched_ahead_by: NotRequired[str]
@@ -418,6 +421,7 @@ class Explanation(TypedDict):
     candidates: list[Candidate | Any] | Any
     pool_problems: list[PoolProblem | Any]
     revision: int
+    reuse: NotRequired[ReuseState]
 
 class FailureExample(TypedDict):
     id: str
@@ -468,6 +472,8 @@ class GraphNode(TypedDict):
     started_at: str | Any
     completed_at: str | Any
     awaits_signal: NotRequired[bool]
+    reused_from: NotRequired[str]
+    awaits_equal: NotRequired[bool]
 
 class HeldTask(TypedDict):
     task_id: str
@@ -855,6 +861,14 @@ class RetryPolicy(TypedDict):
     max_backoff_ms: NotRequired[int]
     non_retryable: NotRequired[list[str]]
 
+class ReuseState(TypedDict):
+    version: str | Any
+    reused_from: str | Any
+    waits_for: str | Any
+    is_source: bool
+    no_source: str | Any
+    because_of: str | Any
+
 class ScheduleRun(TypedDict):
     id: str
     status: str
@@ -1072,6 +1086,9 @@ class Task(TypedDict):
     concurrency: NotRequired[Concurrency]
     rate_limit: NotRequired[RateLimit]
     gang: NotRequired[Gang]
+    reuse: NotRequired[str]
+    reused_from: NotRequired[str]
+    awaits_equal: NotRequired[bool]
     clone_id: NotRequired[str]
     clone_of: NotRequired[str]
     fetched_ahead_by: NotRequired[str]
@@ -1088,6 +1105,8 @@ class TaskCost(TypedDict):
     own: dict[str, int]
     tasks: int
     complete: bool
+    reused: NotRequired[int]
+    saved: NotRequired[dict[str, int]]
     max_cost: NotRequired[dict[str, BudgetUnit]]
 
 class TaskError(TypedDict):

@@ -7,13 +7,14 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, get_type_hints
 
-from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, CLUSTER_HEADER
+from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, CLUSTER_HEADER, STATE_USER_HEADER
 from taskquorum.errors import MalformedError, ProblemError
 from taskquorum_server._http import Request
 from taskquorum_server.auth import tenancy
 from taskquorum_server.auth.authenticator import AccessControl
 from taskquorum_server.auth.large_bodies import LargeBodies
 from taskquorum_server.auth.work_limits import INPUT_HEADER
+from taskquorum_server.features.state.state_use import note_state_use
 from taskquorum_server.http import blob_references, query, route_hints
 from taskquorum_server.http.call import Call, CallHooks
 from taskquorum_server.http.caller import Host
@@ -24,6 +25,7 @@ from taskquorum_server.node.node import refusal
 
 LOG = logging.getLogger("taskquorum.api")
 _CLUSTER_HEADER = CLUSTER_HEADER.lower()
+_STATE_USER = STATE_USER_HEADER.lower()
 
 
 class App:
@@ -116,6 +118,13 @@ class App:
         request = call.request
         if request.query and not route.ignores_query:
             call.query = query.parse(request.query, route.query)
+        if (task_id := request.headers.get(_STATE_USER)) and not route.permission.open:
+            note_state_use(call, task_id, lambda: self._start_handler(call, route))
+        else:
+            self._start_handler(call, route)
+
+    def _start_handler(self, call: Call, route: Route) -> None:
+        request = call.request
         if request.body and route.body is not bytes and is_large(request.body):
             self._large_requests.handle(call, lambda: self._call_handler(call, route))
         else:

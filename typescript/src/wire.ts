@@ -42,6 +42,8 @@ export interface components {
              * @description The time at which the schedule was due, if a schedule has submitted the task or one of its ancestors.
              */
             due_at?: string;
+            /** @description Present if the task or an ancestor has `reuse`. Its requests for keys and sessions must then name it in the header `Taskquorum-State-User`. */
+            may_be_reused?: boolean;
             /** @description The session of which the task is a turn. */
             session?: string;
             /** @description The session of the turn from which the task was forked. A fork cannot read or change it. */
@@ -368,6 +370,11 @@ export interface components {
             concurrency?: components["schemas"]["Concurrency"];
             rate_limit?: components["schemas"]["RateLimit"];
             gang?: components["schemas"]["Gang"];
+            reuse?: string;
+            /** @description The id of the equal task whose result this task has taken instead of running. */
+            reused_from?: string;
+            /** @description Present while the task waits for the result of an equal task. */
+            awaits_equal?: boolean;
             clone_id?: string;
             /** @description The id of the original task, if this task is a clone that runs the same work alongside a slow attempt. */
             clone_of?: string;
@@ -1535,6 +1542,11 @@ export interface components {
             concurrency?: components["schemas"]["Concurrency"];
             rate_limit?: components["schemas"]["RateLimit"];
             gang?: components["schemas"]["Gang"];
+            reuse?: string;
+            /** @description The id of the equal task whose result this task has taken instead of running. */
+            reused_from?: string;
+            /** @description Present while the task waits for the result of an equal task. */
+            awaits_equal?: boolean;
             clone_id?: string;
             /** @description The id of the original task, if this task is a clone that runs the same work alongside a slow attempt. */
             clone_of?: string;
@@ -1566,6 +1578,11 @@ export interface components {
             };
             tasks: number;
             complete: boolean;
+            /** @description Number of tasks that have taken the result of an equal task. `saved` is what those results had cost. */
+            reused?: number;
+            saved?: {
+                [key: string]: number;
+            };
             max_cost?: {
                 [key: string]: components["schemas"]["BudgetUnit"];
             };
@@ -1722,6 +1739,11 @@ export interface components {
              * @default false
              */
             resume_over_budget?: boolean;
+            /**
+             * @description The version of the task's recipe. With it, the task can take the result of an equal task instead of running.
+             * @default
+             */
+            reuse?: string;
             /** @description Whether the task keeps its `reads` and `writes` from its start to its end, also between attempts. By default, the cluster's settings decide. */
             protect_claims?: boolean;
             /**

@@ -47,6 +47,7 @@ from taskquorum.agent.steps.state_log import StateLog, open_log
 from taskquorum.client import state as client_state
 from taskquorum.client.locks import Lock
 from taskquorum.client.task import Dag, PlannedDag, Submitted, Task, join_to_wire, rfc3339
+from taskquorum.client.transport import STATE_USE_HOOKS
 from taskquorum.common import durations, value_losses
 from taskquorum.common.blob import Blob
 from taskquorum.common.json_values import decode, encode
@@ -54,7 +55,7 @@ from taskquorum.common.lease import Key as AttemptKey
 from taskquorum.common.lease import Lease, lease_clock
 from taskquorum.common.money import DEFAULT_CURRENCY, parse_amounts
 from taskquorum.common.offloading import Source
-from taskquorum.common.protocol import CLOSE_SIGNAL, OFFLOADED_BYTES_MAX, SAFE_DEFAULTS_VERSION, STEPS_MAX
+from taskquorum.common.protocol import CLOSE_SIGNAL, OFFLOADED_BYTES_MAX, SAFE_DEFAULTS_VERSION, STATE_USER_HEADER, STEPS_MAX
 from taskquorum.common.wrapped_floats import encode_wrapped, unwrapped
 from taskquorum.common.yes_or_no import YES_OR_NO, suits_yes_or_no
 
@@ -1356,7 +1357,16 @@ def _around_write(keys: set[str], is_conditional: bool) -> contextlib.AbstractAs
     return key_writes.writing(context._state, variables, keys, is_conditional, is_in_pool=submitter is not None)
 
 
+def _state_user() -> Mapping[str, str]:
+    submitter = thread_pools.submitter(current)
+    context = current.get() if submitter is None else submitter.get(current)
+    if context is None or not context._state.assignment.get("may_be_reused"):
+        return {}
+    return {STATE_USER_HEADER: context.task_id}
+
+
 client_state.WRITE_HOOKS.append(_around_write)
+STATE_USE_HOOKS.append(_state_user)
 
 
 def _same(value: Any) -> Any:

@@ -84,7 +84,7 @@ def retry(
 
 def fork(
     task_id: TaskArgument,
-    from_step: Annotated[int, typer.Option(min=1, metavar="NUMBER", help=_FROM_STEP)],
+    from_step: Annotated[int | None, typer.Option(min=1, metavar="NUMBER", help=_FROM_STEP)] = None,
     data: Annotated[
         str | None,
         typer.Option(
@@ -96,7 +96,7 @@ def fork(
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
-    """Copy a task, and run the copy again from one of its steps."""
+    """Copy a task, and run the copy again from one of its steps. A task with reuse can run again from its start."""
     value = _read_data(data)
     replaced = _read_result(result, from_step)
     with Client(server) as client:

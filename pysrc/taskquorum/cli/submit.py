@@ -83,6 +83,10 @@ def submit(
             metavar="POLICY", help="What to do if the session has an unfinished turn: queue, reject, interrupt or replace."
         ),
     ] = None,
+    reuse: Annotated[
+        str | None,
+        typer.Option(metavar="VERSION", help="Let each single task take the result of an equal one, unless the file sets reuse."),
+    ] = None,
     server: ServerOption = SERVER,
     json: JsonOption = False,
 ) -> None:
@@ -93,6 +97,7 @@ def submit(
         "session": session,
         "when_busy": when_busy,
         "session_title": session_title,
+        "reuse": reuse,
     }
     with Client(server) as client:
         if dry_run:

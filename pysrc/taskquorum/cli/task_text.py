@@ -60,7 +60,11 @@ def _questions(task: Mapping[str, Any]) -> dict[str, str]:
 def total_cost(cost: Mapping[str, Any]) -> str:
     """Formats the cost of a task and its children, which is a lower bound if some of them have been deleted."""
     total = amounts_text(cost.get("total"), cost.get("currency"))
-    return f"at least {total}" if total and not cost["complete"] else total
+    total = f"at least {total}" if total and not cost["complete"] else total
+    if not cost.get("reused"):
+        return total
+    saved = amounts_text(cost["saved"], cost["currency"])
+    return f"{total or 'nothing'} ({cost['reused']:,} reused{f', {saved} saved' if saved else ''})"
 
 
 def _readable(task: Mapping[str, Any], cost: Mapping[str, Any]) -> dict[str, Any]:

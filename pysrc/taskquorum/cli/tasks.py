@@ -104,7 +104,7 @@ def cost_of(client: Client, task: Mapping[str, Any]) -> Mapping[str, Any]:
     The result is empty if the task can have no cost, if it has been deleted in the meantime, or if the output is piped. Piped
     output keeps money in millionths, because scripts parse it.
     """
-    if not on_terminal() or not any(task.get(name) for name in (*AMOUNTS, "steps", "join", "retry_count")):
+    if not on_terminal() or not any(task.get(name) for name in (*AMOUNTS, "steps", "join", "retry_count", "reused_from")):
         return {}
     try:
         return client.cost(task["id"])
@@ -224,7 +224,7 @@ def watch(
             }
             cost = cost_of(client, state.raw)
             shown["steps"] = steps_summary(state.raw, cost.get("currency"))
-            print_fields(shown | ({"total_cost": total_cost(cost)} if cost.get("total") else {}))
+            print_fields(shown | ({"total_cost": total_cost(cost)} if cost.get("total") or cost.get("reused") else {}))
             print_warnings_and_questions(state.raw)
             raise typer.Exit(0 if state.succeeded else 1)
         if task_id is not None and from_revision is None:
@@ -308,10 +308,18 @@ def cancel(
 
 
 def delete(task_id: TaskArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """Delete a finished task and its descendants. This cannot be undone."""
+    """Delete a finished task and its descendants. This cannot be undone.
+
+    A child with reuse stays with its job. Its result is evicted, so that the next equal task runs.
+    """
     with Client(server) as client:
         client.delete_task(task_id := whole_id(client, task_id))
-        _print_done({"id": task_id, "status": "deleted"}, json)
+        try:
+            client.get(task_id)
+        except NotFoundError:
+            _print_done({"id": task_id, "status": "deleted"}, json)
+        else:
+            _print_done({"id": task_id, "status": "evicted"}, json)
 
 
 def reschedule(

@@ -435,6 +435,8 @@ class AsyncClient(
     async def delete_task(self, task_id: str) -> None:
         """Deletes a finished task and its descendants, with their data, results, steps and output.
 
+        A child with `reuse` stays with its job. Its result is evicted, so that the next equal task runs.
+
         Args:
             task_id: The task's id.
 

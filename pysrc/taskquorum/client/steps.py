@@ -56,6 +56,7 @@ class StepCalls(ClientBase):
 
         For a graph that has finished, the tasks that did not complete run again. Pass the id of the graph or of one of those
         tasks. For a task that has completed although children failed, those children run again, and then what followed them.
+        A completed task with `reuse` runs again from its start, and equal tasks then take its new result.
 
         Args:
             task_id: The task's id.
@@ -76,7 +77,13 @@ class StepCalls(ClientBase):
         return await self._post_with_data(task_id, "retry", options | max_cost_to_wire(max_cost), result)
 
     async def fork(
-        self, task_id: str, *, from_step: int, data: Any = None, idempotency_key: str | None = None, result: Any = ...
+        self,
+        task_id: str,
+        *,
+        from_step: int | None = None,
+        data: Any = None,
+        idempotency_key: str | None = None,
+        result: Any = ...,
     ) -> responses.Retried:
         """Creates a new task that starts with this task's recorded steps and runs again from one of them.
 
@@ -84,7 +91,8 @@ class StepCalls(ClientBase):
 
         Args:
             task_id: The task to copy.
-            from_step: The `number` of the first step to run again, as `steps` shows it.
+            from_step: The `number` of the first step to run again, as `steps` shows it. A task with `reuse` needs none, and then
+                runs again from its start.
             data: The new task's data. The default is the data of the original.
             idempotency_key: A repeated call with the same key returns the same new task.
             result: The result that the step `from_step` gets in the new task. Its function is then not called.

@@ -393,6 +393,7 @@ class Client(SyncBase):
 
         For a graph that has finished, the tasks that did not complete run again. Pass the id of the graph or of one of those
         tasks. For a task that has completed although children failed, those children run again, and then what followed them.
+        A completed task with `reuse` runs again from its start, and equal tasks then take its new result.
 
         Args:
             task_id: The task's id.
@@ -412,7 +413,13 @@ class Client(SyncBase):
         return self._run(self.aio.retry(task_id, data=data, budget=budget, from_step=from_step, max_cost=max_cost, result=result))
 
     def fork(
-        self, task_id: str, *, from_step: int, data: Any = None, idempotency_key: str | None = None, result: Any = ...
+        self,
+        task_id: str,
+        *,
+        from_step: int | None = None,
+        data: Any = None,
+        idempotency_key: str | None = None,
+        result: Any = ...,
     ) -> responses.Retried:
         """Creates a new task that starts with this task's recorded steps and runs again from one of them.
 
@@ -420,7 +427,8 @@ class Client(SyncBase):
 
         Args:
             task_id: The task to copy.
-            from_step: The `number` of the first step to run again, as `steps` shows it.
+            from_step: The `number` of the first step to run again, as `steps` shows it. A task with `reuse` needs none, and then
+                runs again from its start.
             data: The new task's data. The default is the data of the original.
             idempotency_key: A repeated call with the same key returns the same new task.
             result: The result that the step `from_step` gets in the new task. Its function is then not called.
@@ -1368,6 +1376,8 @@ class Client(SyncBase):
 
     def delete_task(self, task_id: str) -> None:
         """Deletes a finished task and its descendants, with their data, results, steps and output.
+
+        A child with `reuse` stays with its job. Its result is evicted, so that the next equal task runs.
 
         Args:
             task_id: The task's id.

@@ -266,6 +266,10 @@ class Task:
     """Whether the task keeps its `reads` and `writes` from its start to its end, also through retries. By default, it does once
     it has steps or a checkpoint, unless the cluster's settings say otherwise (docs/guides/conflicts.md).
     """
+    reuse: str | None = None
+    """The version of the task's recipe, such as `"v1"`. It declares that the result depends only on the task's inputs, so that
+    the task can take the result of an equal one instead of running (docs/guides/reuse.md).
+    """
 
     def from_template(self, template: str, args: Mapping[str, Any] | None = None, *, limits: GraphLimits = None) -> Self:
         """Returns a copy of this task that becomes the parent of a stored graph (docs/guides/graphs.md).
@@ -373,6 +377,7 @@ class Task:
             "when_busy": self.when_busy != "queue" and self.when_busy,
             "session_title": self.session_title,
             "resume_over_budget": self.resume_over_budget,
+            "reuse": self.reuse,
         }
         opt_out = {} if self.hold_while_waiting else {"hold_while_waiting": False}
         return (
@@ -451,6 +456,7 @@ class Dag:
         max_tasks: int = 1_000,
         agent_labels: Mapping[str, str] | None = None,
         resources: Mapping[str, int] | None = None,
+        reuse: Mapping[str, str] | None = None,
     ) -> Dag:
         """Returns the graph for a plan that a model has written (docs/guides/fleets.md).
 
@@ -466,7 +472,10 @@ class Dag:
             max_tasks: The maximum number of tasks.
             agent_labels: The labels that the agent of every task must have.
             resources: The resources that every task occupies.
+            reuse: The `reuse` of the tasks, by task type.
         """
+        if isinstance(reuse, str):
+            raise TypeError(f'reuse must name the task types, because a plan can mix them. Write {{"TASK_TYPE": {reuse!r}}}.')
         finished = completed or {}
         checked = Plan(plan, types, finished, max_tasks)
         if checked.faults:
@@ -483,6 +492,7 @@ class Dag:
                 protect_claims=True if task["reads"] or task["writes"] else None,
                 agent_labels=dict(agent_labels or {}),
                 resources=dict(resources or {}),
+                reuse=(reuse or {}).get(task["task_type"]),
             )
             for task in checked.tasks
         ]

@@ -58,6 +58,10 @@ from taskquorum.errors import (
     problem_error,
 )
 
+STATE_USE_HOOKS: list[Callable[[], Mapping[str, str]]] = []
+"""Each gives the headers that name the task on whose behalf a key or a session is used. The agent adds one."""
+_STATE_PATHS = ("/state", "/txn", "/sessions")
+
 CONNECT_S = 2.0
 """Timeout for opening a connection. After that, the next server is tried."""
 ATTEMPT_S = 10.0
@@ -548,6 +552,8 @@ class Link:
             NotJsonError: `json` cannot be encoded.
         """
         safe = method == "GET" if safe is None else safe
+        for hook in STATE_USE_HOOKS if path.startswith(_STATE_PATHS) else ():
+            headers = {**(headers or {}), **hook()}
         if json is not None:
             body = encode(json, "the request")
         self.session()  # Raises at once for an invalid CA file, because trying another server would not help.

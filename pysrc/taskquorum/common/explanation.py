@@ -19,6 +19,21 @@ _LOWER_SCORE_NOTE: Final = (
     "before a wait."
 )
 
+_NO_SOURCE: Final = {
+    "effect": "has recorded an effect",
+    "question": "has asked a question",
+    "signal": "has received or awaited a signal",
+    "shared_state": "has used a key or a session",
+    "claims": "has claims or has asked for a lock",
+    "tolerated_failure": "has gone on after a child or a step failed",
+    "replaced_result": "has had the result of a step replaced",
+    "changed_inputs": "has had its inputs changed while the work was under way",
+    "cancelled": "has returned while it was being cancelled",
+    "evicted": "has had its result evicted",
+    "inputs_too_large": "has more than 16 MiB of results from its dependencies. Return large results as files or arrays",
+    "result_too_large": "has added children with more than 1 MiB of results. Await them, and return their results",
+}
+
 
 def explanation(known: Document, found: Document | None, revision: int, now: datetime) -> dict[str, Any]:
     """Returns the response body.
@@ -75,6 +90,9 @@ def explanation(known: Document, found: Document | None, revision: int, now: dat
         shown["why"] += f": {known['failure']}"
     if shown["decision"] is not None and not shown["decision"]["terms"]:
         shown["why"] += f"; {_directly(shown['agent_id'])}"
+    if "reuse" in known:
+        shown["reuse"] = known["reuse"]
+        shown["why"] += _about_reuse(known)
     if known.get("handed_back") and known["status"] == "ready":
         shown["why"] = f"{shown['why'].removesuffix('.')}. It was handed back because {known['handed_back']}"
     for problem in shown["pool_problems"]:
@@ -82,6 +100,19 @@ def explanation(known: Document, found: Document | None, revision: int, now: dat
     shown["why"] = known.get("hold", shown["why"])
     shown["would_run"] = _would_run(shown)
     return shown
+
+
+def _about_reuse(known: Document) -> str:
+    """Returns the end of the sentence about a task that has `reuse`."""
+    reuse = known["reuse"]
+    if reuse["reused_from"]:
+        return f" with the result of the equal task {reuse['reused_from']}"
+    if reuse["version"] and reuse["no_source"]:
+        who = "it" if reuse["because_of"] == known["id"] else f"the task {reuse['because_of']}"
+        return f"; equal tasks cannot reuse its result, because {who} {_NO_SOURCE[reuse['no_source']]}"
+    if reuse["version"] and known["status"] == "completed":
+        return "; equal tasks reuse its result" if reuse["is_source"] else "; its result has been evicted or replaced"
+    return ""
 
 
 def _directly(agent_id: str) -> str:
@@ -93,6 +124,9 @@ def _held_back(known: Document, found: Document) -> list[dict[str, Any]]:
     """Returns the reasons why a ready task cannot be assigned to any agent."""
     reasons = list(found.get("held_back", ()))
     is_named_twice = known["waits_for"] is not None and (known["held_back"] or {}).get("constraint") == "claim"
+    if (known["held_back"] or {}).get("constraint") == "reuse":
+        equal = known["reuse"]["waits_for"]
+        return [{"constraint": "reuse", "name": equal, "detail": f"waits for the result of the equal task {equal or ''}".strip()}]
     if known["held_back"] is not None and not is_named_twice:
         reasons.insert(0, _waits_for(known["held_back"], known["id"]))
     pause = known["pause"]

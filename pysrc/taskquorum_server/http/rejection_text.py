@@ -37,6 +37,10 @@ REASONS: dict[str, str] = {
         "the task cannot be resumed, because the step {0!r} ran after its cancellation and may have undone earlier ones. Run "
         "`taskquorum retry ID --from-step N` with the first step that was undone, or else with that step."
     ),
+    "fork_needs_step": (
+        "from_step is missing. Give the number of a step, as `taskquorum steps ID` shows it. Only a task with reuse that has "
+        "done nothing but compute can be forked without one."
+    ),
     "graph_not_alone": "an awaited graph needs a request of its own, with one parent that has a join.",
     "no_graph_to_continue": "the step has no earlier graph that could continue.",
     "session_busy": "the session's turn {0} is unfinished. Wait for it or cancel it, and then send the request again.",

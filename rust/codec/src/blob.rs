@@ -14,6 +14,8 @@ use crate::command::BlobId;
 
 /// The bytes that precede the SHA-256 of a blob reference in stored JSON.
 pub const REFERENCE: &str = r#""$blob-7f3a9c41e6d2":""#;
+/// The name of the field in [`REFERENCE`].
+pub const MEMBER: &str = "$blob-7f3a9c41e6d2";
 const SHA256_DIGITS: usize = 64;
 
 static FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(REFERENCE));

@@ -301,7 +301,24 @@ impl Body {
             Self::PutDocument(put) if put.kind() >= crate::document::DocumentKind::Access => crate::SAFE_DEFAULTS_VERSION,
             Self::FireSchedule(fire) if fire.overlap() == Overlap::Owe => crate::SAFE_DEFAULTS_VERSION,
             Self::AccountMemory(_) | Self::CallMap(_) | Self::AdvanceMap(_) => crate::SAFE_DEFAULTS_VERSION,
+            Self::Fork(fork) if fork.from_step == 0 => crate::SAFE_DEFAULTS_VERSION,
+            _ if self.has_spec(|spec| !spec.reuse.is_empty()) => crate::SAFE_DEFAULTS_VERSION,
             _ => MACHINE_VERSION_FLOOR,
+        }
+    }
+
+    fn has_spec(&self, is_wanted: impl Fn(&TaskSpec) -> bool + Copy) -> bool {
+        let submits = |submit: &Submit| submit.tasks.iter().any(is_wanted);
+        match self {
+            Self::Submit(submit) => submits(submit),
+            Self::FireSchedule(fire) => fire.submit.iter().any(submits),
+            Self::Expand(Expand { tasks, .. }) | Self::Plan(Plan { tasks, .. }) => tasks.iter().any(is_wanted),
+            Self::CallTasks(call) => call.tasks.iter().chain(&call.members).any(is_wanted),
+            Self::Txn(txn) => {
+                let mut operations = txn.then.iter().chain(&txn.otherwise);
+                operations.any(|operation| matches!(&operation.step, Some(TxnStep::Submit(submit)) if submits(submit)))
+            }
+            _ => false,
         }
     }
 

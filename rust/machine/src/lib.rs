@@ -23,6 +23,7 @@ mod conversations;
 mod core;
 mod dispatch;
 mod questions;
+mod reuse;
 mod state;
 mod steps;
 mod tasks;

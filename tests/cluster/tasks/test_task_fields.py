@@ -69,6 +69,7 @@ def samples(completed_id: str) -> Json:
         "when_busy": "reject",
         "session_title": "Refund",
         "resume_over_budget": True,
+        "reuse": unique(),
     }
 
 
@@ -179,7 +180,7 @@ REFUSED: dict[Callable[..., str], set[str]] = {
         "requirements", "not_before", "timeouts", "retry", "idempotent", "preemptible", "quotas", "concurrency", "rate_limit",
         "gang", "reads", "writes", "conflict_policy", "hold_while_waiting", "protect_claims", "negotiate",
         "session", "when_busy", "session_title",
-        "resume_over_budget",
+        "resume_over_budget", "reuse",
     },
     template: NOT_IN_GRAPH,
     expand: NOT_IN_GRAPH,

@@ -52,6 +52,10 @@ class Assignment(Struct):
     """A revision that includes the task's steps and its session. Name it in `Taskquorum-Min-Revision` to read them sooner."""
     due_at: datetime | UnsetType = UNSET
     """The time at which the schedule was due, if a schedule has submitted the task or one of its ancestors."""
+    may_be_reused: bool | UnsetType = UNSET
+    """Present if the task or an ancestor has `reuse`. Its requests for keys and sessions must then name it in the header
+    `Taskquorum-State-User`.
+    """
     session: str | UnsetType = UNSET
     """The session of which the task is a turn."""
     forked_session: str | UnsetType = UNSET

@@ -164,6 +164,9 @@ class TaskCost(Struct, kw_only=True):
     own: dict[str, int]
     tasks: int
     complete: bool
+    reused: int | UnsetType = UNSET
+    """Number of tasks that have taken the result of an equal task. `saved` is what those results had cost."""
+    saved: dict[str, int] | UnsetType = UNSET
     max_cost: dict[str, BudgetUnit] | UnsetType = UNSET
 
 

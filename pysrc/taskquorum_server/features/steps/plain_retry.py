@@ -25,6 +25,8 @@ class PlainRetry(NamedTuple):
     """Whether the task has completed without some of the optional tasks that it added."""
     cleanup_step: str | None = None
     """The name of the first step that ran after the task's cancellation."""
+    starts_anew: bool = False
+    """Whether the task has `reuse` and has done nothing but compute. A completed one, or a fork, then keeps no step."""
 
 
 class _Event(msgspec.Struct):
@@ -46,14 +48,21 @@ class _Task(msgspec.Struct):
         return self.status == "completed" and join is not None and join.policy == "all" and join.completed < join.children
 
 
-def predict(state: StateReader, task_id: str, rows: rewind.Rows) -> PlainRetry:
+def predict(state: StateReader, task_id: str, rows: rewind.Rows, *, is_fork: bool) -> PlainRetry:
     task = _read(state, task_id, with_events=True)
+    if task is not None and (is_fork or task.status == "completed") and _is_qualified(state, task_id):
+        return PlainRetry(starts_anew=True)
     if task is not None and task.status == "completed":
         tolerated = tuple(entry for entry in rows if _has_failures(state, rows, entry))
         return PlainRetry(tolerated, task.has_failed_options)
     if task is not None and task.status == "cancelled" and not _is_in_ended_graph(state, task):
         return PlainRetry(cleanup_step=_cleanup_step(task, rows))
     return PlainRetry()
+
+
+def _is_qualified(state: StateReader, task_id: str) -> bool:
+    reuse = msgspec.json.decode(state.task_placement(uuid_bytes(task_id))[1] or b"{}").get("reuse")
+    return reuse is not None and reuse["version"] is not None and reuse["no_source"] is None
 
 
 def _has_failures(state: StateReader, rows: rewind.Rows, entry: rewind.EntryId) -> bool:

@@ -49,7 +49,7 @@ class Recorded(NamedTuple):
         if not has_step and (cleanup_step := self.without_step.cleanup_step) is not None:
             raise ConflictError(rejection_text.of_reason("cleanup_has_run", (cleanup_step,)), code="wrong_state")
         has_failures = self.without_step.tolerated or self.without_step.has_failed_options
-        needs_step = self.status == "completed" and self.rows and not has_failures
+        needs_step = self.status == "completed" and self.rows and not (has_failures or self.without_step.starts_anew)
         if self.status not in SETTLED_STATUSES or (needs_step and not has_step):
             advice = (
                 "Retry it from a step (--from-step)" if self.status == "completed" else "Cancel it first (`taskquorum cancel`)"
@@ -91,7 +91,7 @@ def read_recorded(call: Call, task_id: str, is_fork: bool, then: Callable[[Recor
         if task is None:
             raise unknown_task()
         status = msgspec.json.decode(task, type=_Task).status
-        without_step = plain_retry.PlainRetry() if has_step else plain_retry.predict(state, task_id, rows)
+        without_step = plain_retry.PlainRetry() if has_step else plain_retry.predict(state, task_id, rows, is_fork=is_fork)
         return Recorded(revision, status, generation, rows, state.has_new_inputs(raw, not is_fork), without_step)
 
     call.read(lambda: reads.run(call, read, then))
@@ -102,10 +102,12 @@ def preview(call: Call) -> None:
     number = call.query.get("from_step")
     is_fork = call.query.get("fork", False)
     replaces = call.query.get("replace", False)
-    if number is None and (is_fork or replaces):
-        raise InvalidError("a fork or a replaced result needs a step. Add from_step with the step's number", field="from_step")
 
     def show(recorded: Recorded) -> None:
+        if number is None and (replaces or (is_fork and not recorded.without_step.starts_anew)):
+            raise InvalidError(
+                "a fork or a replaced result needs a step. Add from_step with the step's number", field="from_step"
+            )
         rows = recorded.rows
         start = None if number is None else rewind.numbered(rows, number, "from_step")
         if not is_fork:
@@ -114,6 +116,7 @@ def preview(call: Call) -> None:
             detail = "the task's steps are outdated, because a dependency has been retried. Retry the task without a result"
             raise ConflictError(detail, code="wrong_state", task_status=recorded.status)
         undone = set() if start is None else set(rewind.rewound(rows, start))
+        undone.update(rows if recorded.without_step.starts_anew else ())
         if tolerated := recorded.without_step.tolerated:
             undone.update(*rewind.rewound_to_calls(rows, tolerated))
         undone |= rewind.based_on_inputs(rows) if recorded.has_new_inputs else set()

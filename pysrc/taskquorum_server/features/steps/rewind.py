@@ -76,12 +76,10 @@ def _new_max_cost(call: Call, task_id: str, body: RetryBody) -> Mapping[str, int
 
 def _retry_with(call: Call, task_id: str, body: RetryBody, limits: Mapping[str, int]) -> None:
     command = cmd.Retry(task_id, payload=_new_data(body.task_data), limits=limits)
-    if body.from_step is UNSET:
-        if body.result is not UNSET:
-            raise InvalidError("result replaces the result of a step. Add from_step with that step's number", field="/result")
+    if body.from_step is UNSET and body.result is UNSET:
         change(call, task_id, command)
         return
-    command.from_step = body.from_step
+    command.from_step = body.from_step or 0
 
     def propose() -> None:
         call.propose(command, lambda outcome: _show(call, task_id, outcome, 200))
@@ -96,7 +94,7 @@ def fork(call: Call, room: Room) -> None:
     body = call.decode(_fork)
     key = idempotency.idempotency_key(call)
     room.check_submit(text)
-    command = cmd.Fork(task_id, new_task_id(), body.from_step, payload=_new_data(body.task_data), idempotency_key=key)
+    command = cmd.Fork(task_id, new_task_id(), body.from_step or 0, payload=_new_data(body.task_data), idempotency_key=key)
     hashed = idempotency.Hashed(command, text, b"fork %b " % task_id.encode())
 
     def propose() -> None:
@@ -113,6 +111,8 @@ def _with_replacement(call: Call, command: cmd.Retry | cmd.Fork, result: Raw | U
     if result is UNSET:
         then()
         return
+    if not command.from_step:
+        raise InvalidError("result replaces the result of a step. Add from_step with that step's number", field="/result")
     if len(result) > REPLACEMENT_BYTES_MAX:
         detail = f"result must have at most {REPLACEMENT_BYTES_MAX} bytes, got {len(result)}"
         advice = "Use the SDK or the command line, which store a larger result as a blob"

@@ -296,7 +296,8 @@ class ForkBody(Struct, forbid_unknown_fields=True):
     `result` replaces the result of the step `from_step`, whose function then does not run. It can have up to 60 KiB.
     """
 
-    from_step: StepNumber
+    from_step: StepNumber | UnsetType = UNSET
+    """Without it, a task with `reuse` that has done nothing but compute runs again from its start."""
     task_data: Raw | UnsetType = UNSET
     result: Raw | UnsetType = UNSET
 

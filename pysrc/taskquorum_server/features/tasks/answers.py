@@ -234,6 +234,11 @@ class Task(Struct):
     concurrency: Concurrency | UnsetType = UNSET
     rate_limit: RateLimit | UnsetType = UNSET
     gang: Gang | UnsetType = UNSET
+    reuse: str | UnsetType = UNSET
+    reused_from: str | UnsetType = UNSET
+    """The id of the equal task whose result this task has taken instead of running."""
+    awaits_equal: bool | UnsetType = UNSET
+    """Present while the task waits for the result of an equal task."""
     clone_id: str | UnsetType = UNSET
     clone_of: str | UnsetType = UNSET
     """The id of the original task, if this task is a clone that runs the same work alongside a slow attempt."""
@@ -330,6 +335,8 @@ class GraphNode(Struct):
     completed_at: datetime | None
     awaits_signal: bool | UnsetType = UNSET
     """Present if the status is `input_required` and the task waits only for signals."""
+    reused_from: str | UnsetType = UNSET
+    awaits_equal: bool | UnsetType = UNSET
 
 
 class GraphEdge(Struct):
@@ -361,8 +368,8 @@ class Constraint(Struct):
     has not failed), `reserved`, `devices` (its free capacity is spread over several devices) and `too_many_names`
     (docs/concepts/scheduling.md). For a task that is held back, it is one of `pause`, `concurrency`, `rate`,
     `gang`, `budget`, `quota`, `negotiation`, `claim` (another task holds a resource that it reads or writes), `stopping` (a
-    revoked attempt still holds that resource), `lock` (another task holds the lock that it is waiting for) and `tenant_bytes`
-    (the tenant's sessions are too large).
+    revoked attempt still holds that resource), `lock` (another task holds the lock that it is waiting for), `tenant_bytes`
+    (the tenant's sessions are too large) and `reuse` (it waits for the result of the equal task `name`).
     """
 
     constraint: str
@@ -436,6 +443,21 @@ class PoolProblem(Struct):
     age_ms: int
 
 
+class ReuseState(Struct):
+    """What a task has to do with equal tasks. `version` is null if only an ancestor has `reuse`.
+
+    `is_source` says whether equal tasks now take this task's result. If they never can, `no_source` has the reason, and
+    `because_of` the task or descendant that has caused it.
+    """
+
+    version: str | None
+    reused_from: str | None
+    waits_for: str | None
+    is_source: bool
+    no_source: str | None
+    because_of: str | None
+
+
 class Explanation(Struct):
     """Explains a task's status. The scheduler's fields, from `predicted` onward, are null if the task has finished or the leader
     was not consulted.
@@ -459,6 +481,14 @@ class Explanation(Struct):
     candidates: list[Candidate] | None
     pool_problems: list[PoolProblem]
     revision: int
+    reuse: ReuseState | UnsetType = UNSET
+
+
+class TaskDeleted(Struct):
+    """`evicted` is present for a child with `reuse`. It stays with its job, and later tasks do not take its result."""
+
+    revision: int
+    evicted: bool | UnsetType = UNSET
 
 
 class ResultPart(Struct, kw_only=True):

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from taskquorum.common.ids import uuid_bytes
+from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import BusyError
 from taskquorum_server._native import Refusal
 from taskquorum_server.http import problems
@@ -30,6 +31,8 @@ def delete(call: Call) -> None:
             raise problems.from_outcome(outcome)
         if outcome.refusal or call.state.task(uuid_bytes(task_id), False, True)[1] is None:
             call.object({"revision": outcome.revision}, outcome.revision)
+        elif STATUSES[outcome.status] == "completed":
+            call.object({"revision": outcome.revision, "evicted": True}, outcome.revision)
         elif number == PORTIONS_MAX:
             raise BusyError(
                 "only some of the task's descendants have been deleted so far. Send the request again", retry_after_s=1

@@ -22,7 +22,6 @@ from taskquorum_server.features.tasks import (
 )
 from taskquorum_server.features.tasks.operations import CANCELS
 from taskquorum_server.http import query
-from taskquorum_server.http.field_types import DocumentDeleted
 from taskquorum_server.http.route_table import IDEMPOTENCY, LOCAL, PAGE, RESUMES, queries, route
 from taskquorum_server.http.routing import OneOf
 
@@ -74,7 +73,7 @@ ROUTES: Final = (
     ),
     route(
         "delete_task", "DELETE", "/tasks/distributed/{id}", deletion.delete, "Delete a finished task and its descendants",
-        "tasks", {200: DocumentDeleted}, permission=OPERATES,
+        "tasks", {200: answers.TaskDeleted}, permission=OPERATES,
     ),
     route(
         "cancel_task", "POST", "/tasks/{id}/cancel", handlers.cancel, "Cancel a task and its children", "tasks",

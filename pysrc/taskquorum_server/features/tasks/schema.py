@@ -171,6 +171,8 @@ class TaskSubmit(Struct, forbid_unknown_fields=True):
     """The session's title, if this turn creates the session."""
     resume_over_budget: bool = False
     """Whether a task that has steps resumes if its budget is exhausted by then."""
+    reuse: Annotated[str, Meta(max_length=255)] = ""
+    """The version of the task's recipe. With it, the task can take the result of an equal task instead of running."""
     protect_claims: bool | UnsetType = UNSET
     """Whether the task keeps its `reads` and `writes` from its start to its end, also between attempts. By default, the cluster's
     settings decide.

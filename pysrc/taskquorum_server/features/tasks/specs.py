@@ -98,6 +98,11 @@ def _start(task: TaskSubmit, base: str) -> cmd.StartRules | None:
                 "a task in a gang cannot use negotiate, because a gang's tasks must start together. Remove one of the two fields",
                 field=f"{base}/negotiate",
             )
+        if task.reuse:
+            raise InvalidError(
+                "a task in a gang cannot use reuse, because the others would wait for it to start. Remove one of the two fields",
+                field=f"{base}/reuse",
+            )
         if task.concurrency is not UNSET and task.gang.size > task.concurrency.max:
             raise InvalidError(
                 f"a gang of {task.gang.size} tasks could never start with a concurrency.max of {task.concurrency.max}. "

@@ -33,6 +33,7 @@ class TypeCounts(Struct):
     outcomes: dict[str, int] = {}
     retries: int = 0
     warned: int = 0
+    reused: int = 0
     duration: Times = field(default_factory=Times)
     run: Times = field(default_factory=Times)
     wait: Times = field(default_factory=Times)

@@ -17,6 +17,7 @@ _FAMILIES: Final = {
     "task_outcomes_total": ("counter", "Number of tasks that reached each final status"),
     "task_retries_total": ("counter", "Number of attempts that failed or were lost, after which the task ran again"),
     "tasks_with_warnings_total": ("counter", "Number of tasks that have received at least one warning"),
+    "tasks_reused_total": ("counter", "Number of tasks that completed with the result of an equal task"),
     "task_duration_seconds": ("histogram", "Time from the submission of a task until its final status"),
     "task_run_seconds": ("histogram", "Time from the start of an attempt until its end"),
     "task_wait_seconds": ("histogram", "Time from a task being ready until its assignment to an agent"),
@@ -55,6 +56,7 @@ def _add_type(samples: dict[str, list[str]], labels: str, counts: TypeCounts, bo
     samples["task_outcomes_total"] += (f'{{{labels},status="{one}"}} {counts.outcomes.get(one, 0)}' for one in OUTCOMES)
     samples["task_retries_total"].append(f"{{{labels}}} {counts.retries}")
     samples["tasks_with_warnings_total"].append(f"{{{labels}}} {counts.warned}")
+    samples["tasks_reused_total"].append(f"{{{labels}}} {counts.reused}")
     for name, times in (("duration", counts.duration), ("run", counts.run), ("wait", counts.wait)):
         totals = list(accumulate(times.counts or [0] * len(bounds)))
         lines = samples[f"task_{name}_seconds"]

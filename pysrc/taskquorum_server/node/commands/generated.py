@@ -107,6 +107,7 @@ class TaskSpec(Part):
     has_retry: bool = False
     warnings: Sequence[Warning] = []
     resume_over_budget: bool = False
+    reuse: str = ""
 
 
 class Turn(Part):

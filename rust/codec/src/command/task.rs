@@ -180,6 +180,9 @@ pub struct TaskSpec {
     /// True if a task with steps resumes although its budget has no room. Added in machine version 13.
     #[prost(bool, tag = "64")]
     pub resume_over_budget: bool,
+    /// The version of the recipe, if the task may take the result of an equal task. Added in machine version 15.
+    #[prost(string, tag = "65")]
+    pub reuse: String,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]

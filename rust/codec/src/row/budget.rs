@@ -124,6 +124,9 @@ pub struct Spending {
     /// The cost of the descendants that have been deleted. Added in machine version 15.
     #[prost(message, repeated, tag = "3")]
     pub deleted_cost: Vec<Amount>,
+    /// Added in machine version 15.
+    #[prost(message, optional, tag = "4")]
+    pub saved_by_maps: Option<super::Savings>,
 }
 
 impl super::TaskRow {

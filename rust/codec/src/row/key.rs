@@ -100,6 +100,10 @@ pub fn budget_split(tenant_name: &str, id: &str) -> Vec<u8> {
     shared(SharedKind::BudgetSplit, &tenant_scoped(tenant_name, id))
 }
 
+pub fn reuse(tenant_name: &str, digest: &[u8]) -> Vec<u8> {
+    shared(SharedKind::Reuse, &[&tenant_scoped(tenant_name, ""), digest].concat())
+}
+
 /// Returns the key of a user's session.
 pub fn conversation(tenant_name: &str, name: &str) -> Vec<u8> {
     shared(SharedKind::Conversation, &tenant_scoped(tenant_name, name))

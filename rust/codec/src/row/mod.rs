@@ -33,6 +33,7 @@ mod member;
 mod memory;
 mod negotiation;
 mod people;
+mod reuse;
 mod shared;
 mod step;
 mod stopping;
@@ -62,6 +63,7 @@ pub use member::{DrainState, MemberRole, MemberRow, MemberState};
 pub use memory::{MemoryAdmission, MemoryEntries, MemoryWait};
 pub use negotiation::{BidRow, NegotiationRow};
 pub use people::{Dialogue, Heard, OpenQuestion, Question, SignalQueue, SignalRow, WaitPosition};
+pub use reuse::{Disqualification, Reuse, ReuseRow, Savings, SourceState};
 pub use shared::{AdmissionBacklogRow, AwaitedStopRow, DependentsRow, DirectRow, PendingCancelRow, SharedKind};
 pub use step::{
     AskedQuestion, JOURNAL_LABEL, OpenStep, OwnWrites, ReadState, RefusedWrite, STEPS_LABEL, StepIndexRow, StepRow, Steps,

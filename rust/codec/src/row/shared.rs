@@ -55,10 +55,12 @@ pub enum SharedKind {
     Map = 86,
     /// An [`AwaitedStopRow`], keyed by the id of the live task and that of the waiting one.
     AwaitedStop = 87,
+    /// A [`super::ReuseRow`], keyed by tenant and digest.
+    Reuse = 88,
 }
 
 impl SharedKind {
-    pub const ALL: [SharedKind; 24] = [
+    pub const ALL: [SharedKind; 25] = [
         Self::Lease,
         Self::Lock,
         Self::Budget,
@@ -83,6 +85,7 @@ impl SharedKind {
         Self::LostClaims,
         Self::Map,
         Self::AwaitedStop,
+        Self::Reuse,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {

@@ -418,6 +418,8 @@ pub struct TaskRow {
     /// True if an optional child has not completed.
     #[prost(bool, tag = "225")]
     pub has_failed_options: bool,
+    #[prost(message, optional, boxed, tag = "226")]
+    pub reuse: Option<Box<super::Reuse>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -467,7 +469,7 @@ impl TaskRow {
 
     /// Returns whether the task may have used its inputs. A fork has steps before its first attempt.
     pub fn has_work(&self) -> bool {
-        self.attempts > 0 || self.steps.is_some()
+        self.attempts > 0 || self.steps.is_some() || self.hit().is_some()
     }
 
     /// The task's work is outdated if the `reopen_revision` of a dependency is later than this revision.
@@ -576,6 +578,8 @@ pub enum HeldBack {
     /// The tenant's sessions are too large for this turn to start. In the outcome of recording steps, it means that the tenant has
     /// no room for further steps.
     TenantBytes = 8,
+    /// The task waits for the result of an equal task. Added in machine version 15.
+    Reuse = 9,
 }
 
 impl HeldBack {
@@ -591,6 +595,7 @@ impl HeldBack {
             Self::Isolation => "isolation",
             Self::Lock => "lock",
             Self::Stopping => "stopping",
+            Self::Reuse => "reuse",
         }
     }
 }

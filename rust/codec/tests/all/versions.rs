@@ -40,3 +40,9 @@ fn the_account_of_memory_waits_for_the_upgrade() {
     assert!(common::safe_defaults::map_commands().iter().all(|body| body.machine_version() == SAFE_DEFAULTS_VERSION));
     assert_eq!(common::safe_defaults::memory_decision().machine_version(), SAFE_DEFAULTS_VERSION);
 }
+
+/// A node that ignored the field would queue a task that the others complete.
+#[test]
+fn a_task_with_reuse_waits_for_the_upgrade() {
+    assert_eq!(common::safe_defaults::submit_with_reuse().machine_version(), SAFE_DEFAULTS_VERSION);
+}

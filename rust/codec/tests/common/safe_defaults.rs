@@ -109,6 +109,29 @@ pub fn owed_runs() -> Body {
     })
 }
 
+pub fn submit_with_reuse() -> Body {
+    Body::Submit(Submit { tasks: vec![TaskSpec { reuse: text("v1"), ..TaskSpec::default() }], ..Submit::default() })
+}
+
+fn reuse_samples() -> [Sample; 3] {
+    let reuse = Reuse {
+        version: text("v1"),
+        data_digest: id(1),
+        digest: id(2),
+        reused_from: id(3),
+        disqualification: Disqualification::Effect.into(),
+        disqualified_by: id(4),
+        must_run: true,
+        indirect_cost: vec![Amount::default()],
+    };
+    let spending = Spending { saved_by_maps: Some(Savings { hits: 1, cost: vec![Amount::default()] }), ..Spending::default() };
+    [
+        frame_sample("command_submit_reuse", FrameKind::EntryPayload, entry(submit_with_reuse())),
+        row_sample("task_reuse", TaskRow { reuse: Some(reuse.into()), spending: Some(spending.into()), ..TaskRow::default() }),
+        row_sample("reuse", ReuseRow { task_id: id(1), state: SourceState::Completed.into() }),
+    ]
+}
+
 pub fn samples() -> Vec<Sample> {
     let names = vec![EffectName { name: text("pay"), key_marks: vec![1, 2], ..EffectName::default() }];
     let effects = UnlistedEffects { in_doubt: EffectSet { names, has_all: false }, ..UnlistedEffects::default() };
@@ -136,5 +159,5 @@ pub fn samples() -> Vec<Sample> {
         row_sample("task_outdated_answers", TaskRow { dialogue: Some(dialogue.into()), ..TaskRow::default() }),
         row_sample("step_question_with_change", StepRow { question: Some(question.into()), ..StepRow::default() }),
     ];
-    others.into_iter().chain(map_samples()).collect()
+    others.into_iter().chain(map_samples()).chain(reuse_samples()).collect()
 }

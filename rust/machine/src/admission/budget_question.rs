@@ -22,7 +22,7 @@ impl StateContext<'_> {
     }
 
     /// Returns whether tasks wait for a higher limit, instead of failing, when this budget is exhausted.
-    pub(super) fn budget_asks(&self, tenant: &str, id: &str) -> bool {
+    pub(crate) fn budget_asks(&self, tenant: &str, id: &str) -> bool {
         self.named_budget(tenant, id).is_some_and(|row| row.asks && !row.declined)
     }
 

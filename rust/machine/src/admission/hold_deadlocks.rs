@@ -54,7 +54,9 @@ fn possible_breaks<'g>(machine: &Machine, graph: &'g WaitGraph) -> Vec<Break<'g>
         Cause::KeptKey => machine.row(one.task).is_some_and(|row| protects_key(machine, &row)),
         _ => false,
     };
-    breaks.sort_by_cached_key(|one| (*one.cause != Cause::InUse, takes_protected_claims(one), std::cmp::Reverse(one.task)));
+    breaks.sort_by_cached_key(|one| {
+        (!matches!(one.cause, Cause::InUse | Cause::Equal), takes_protected_claims(one), std::cmp::Reverse(one.task))
+    });
     breaks
 }
 
@@ -119,6 +121,9 @@ impl ApplyContext<'_> {
         let id = one.task;
         let released = match one.cause {
             Cause::Plain => return Ok(false),
+            Cause::Equal => {
+                return graph.task(one.waiter).map_or(Ok(false), |waiter| self.run_without_waiting(waiter).map(|()| true));
+            }
             Cause::InUse if status_of(self.task(id)?).held() => return self.yield_slots_beside(id),
             Cause::InUse => {
                 let Some(waiter) = graph.task(one.waiter).or(graph.task(before)) else { return Ok(false) };

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use codec::command::{KeyRead, Txn, TxnOperation, TxnStep, TxnSubject};
-use codec::row::{ConflictKind, OwnWrites, RefusedWrite, Status, TaskRow, TrackedRead};
+use codec::row::{ConflictKind, Disqualification, OwnWrites, RefusedWrite, Status, TaskRow, TrackedRead};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::admission::hold_index::Tenures;
@@ -204,6 +204,9 @@ impl ApplyContext<'_> {
     pub(crate) fn note_writes(&mut self, command: &Txn, operations: &[TxnOperation]) -> ApplyResult {
         let Some(id) = self.sender_of(command).filter(|id| self.machine.tasks.contains_key(id)) else { return Ok(()) };
         let tenant = self.task(id)?.tenant.clone();
+        if tenant == command.tenant {
+            self.disqualify(id, Disqualification::SharedState)?;
+        }
         if !self.state.checks_writes() {
             return self.note_writes_v14(id, command, writes_of(command, operations, &tenant));
         }

@@ -30,6 +30,7 @@ use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::ADMITTED_MAX;
 use crate::core::machine::Machine;
 use crate::core::state_context::StateContext;
+use crate::reuse::waiting::{stop_waiting_for_equal, unpaid_place};
 use crate::state::entities::Entity;
 use crate::tasks::task::status_of;
 
@@ -65,7 +66,7 @@ pub(crate) fn queue_position(id: TaskId, row: &TaskRow) -> QueuePosition {
     (Reverse(row.priority), row.submit_revision, row.submit_position, id)
 }
 
-pub(super) fn obstacle_key(tenant: &str, why: HeldBack, name: &str) -> Vec<u8> {
+pub(crate) fn obstacle_key(tenant: &str, why: HeldBack, name: &str) -> Vec<u8> {
     // Tasks that wait for the agent that won the bidding are not separated by tenant, because one agent can serve several
     // tenants.
     let tenant = if why == HeldBack::Negotiation { "" } else { tenant };
@@ -103,6 +104,10 @@ pub(crate) fn place_of(id: TaskId, row: &TaskRow) -> Option<(Vec<u8>, QueuePosit
     }
     let position = if why == HeldBack::Lock { lock_position(id, row) } else { queue_position(id, row) };
     Some((obstacle_key(&row.tenant, why, &row.held_back_by), position))
+}
+
+fn waits_for(id: TaskId, row: &TaskRow, obstacle: &[u8]) -> bool {
+    place_of(id, row).into_iter().chain(unpaid_place(id, row)).any(|(key, _)| key == obstacle)
 }
 
 /// Returns the position of a task that waits for a lock without a slot. It is the one that its request had in the lock's queue.
@@ -168,6 +173,17 @@ impl ApplyContext<'_> {
     /// Reserves the shared resources that a newly ready task needs and adds it to the queue. If they are not available, the task
     /// waits outside the queue.
     pub(crate) fn enter_queue(&mut self, id: TaskId) -> ApplyResult {
+        if self.task(id)?.reuse.is_none() {
+            return self.request_place(id);
+        }
+        if !self.waits_for_equal(id)? {
+            self.request_place(id)?;
+            self.take_lead(id)?;
+        }
+        Ok(())
+    }
+
+    fn request_place(&mut self, id: TaskId) -> ApplyResult {
         if self.waits_for_lock(id)? || self.waits_for_room(id)? {
             return Ok(());
         }
@@ -248,8 +264,9 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         self.leave_isolation(id)?;
-        let row = self.task(id)?;
+        let (row, state) = self.task_and_state(id)?;
         stop_waiting_for_room(row);
+        stop_waiting_for_equal(row);
         // Each attempt is charged separately, so a task that becomes ready again must release its budget and quota first.
         let has_quota = !row.quota.is_empty() || (row.steps.is_some() && !quotas_of(row).is_empty());
         let yields = row.holding.as_ref().is_some_and(|holding| holding.wanted_lock.is_some());
@@ -258,14 +275,10 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let waited = row.held_back == HeldBack::Claim as i32;
-        let why = HeldBack::try_from(row.held_back).unwrap_or(HeldBack::Not);
+        state.free_place_of(row);
         row.held_back = HeldBack::Not as i32;
-        let (tenant, name) = (row.tenant.clone(), std::mem::take(&mut row.held_back_by));
+        row.held_back_by.clear();
         row.admitted_cluster_us = 0;
-        if matches!(why, HeldBack::Budget | HeldBack::Quota) {
-            // Other tasks may have been queued behind this one.
-            self.state.free(&tenant, why, name.split(SEPARATOR).next().unwrap_or_default());
-        }
         if !in_play(to) {
             self.cancel_negotiation(id, to)?;
         }
@@ -353,12 +366,14 @@ impl ApplyContext<'_> {
             before = Some(turn);
             let id = turn.3;
             let row = self.task(id)?;
-            if status_of(row) != Status::Ready || place_of(id, row).is_none_or(|(waits_for, _)| waits_for != obstacle) {
+            if status_of(row) != Status::Ready || !waits_for(id, row, obstacle) {
                 continue;
             }
-            self.enter_queue(id)?;
+            if row.reuse.is_none() || !self.take_result(id)? {
+                self.enter_queue(id)?;
+            }
             let row = self.task(id)?;
-            if place_of(id, row).is_some_and(|(waits_for, _)| waits_for == obstacle) {
+            if waits_for(id, row, obstacle) {
                 break;
             }
             if status_of(row) == Status::Ready {
@@ -498,6 +513,13 @@ impl StateContext<'_> {
     /// command.
     pub(crate) fn free(&mut self, tenant: &str, why: HeldBack, name: &str) {
         self.freed.insert(obstacle_key(tenant, why, name));
+    }
+
+    /// Has the tasks checked again that may be queued behind this one for a budget or quota, which it no longer waits for.
+    pub(crate) fn free_place_of(&mut self, row: &TaskRow) {
+        if matches!(row.held_back(), HeldBack::Budget | HeldBack::Quota) {
+            self.free(&row.tenant, row.held_back(), row.held_back_by.split(SEPARATOR).next().unwrap_or_default());
+        }
     }
 
     /// Marks the budgets with ids from `from` up to but excluding `to` as freed, so that their waiting tasks are checked again.

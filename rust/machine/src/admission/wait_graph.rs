@@ -52,6 +52,8 @@ pub(super) enum Cause {
     Plain,
     /// The other task is running or queued, and is using the resource that the waiter needs.
     InUse,
+    /// The waiter would take the result of the other task, and can run instead.
+    Equal,
     KeptClaims,
     KeptKey,
     KeptLock(Vec<u8>),
@@ -199,7 +201,16 @@ impl<'c, 'a> Reader<'c, 'a> {
     fn waits_of(&mut self, node: &Node) -> ApplyResult<Waits> {
         let in_use = |id| (Node::Task(id), Cause::InUse);
         Ok(match node {
-            Node::Task(id) => self.row(*id).map(|row| self.waits_of_task(*id, &row)).unwrap_or_default(),
+            Node::Task(id) => match self.row(*id) {
+                Some(row) if row.held_back() == HeldBack::Reuse => self
+                    .context
+                    .state
+                    .reuse_entry(&row)?
+                    .into_iter()
+                    .map(|(leader, _)| (Node::Task(leader), Cause::Equal))
+                    .collect(),
+                row => row.map(|row| self.waits_of_task(*id, &row)).unwrap_or_default(),
+            },
             Node::Client(tenant, party) => self.lock_waits(tenant, party),
             Node::KeyPlace(key) => {
                 let cause = |id| if self.is_running(id) { Cause::Plain } else { Cause::KeptKey };
@@ -247,7 +258,7 @@ impl<'c, 'a> Reader<'c, 'a> {
                 let lock = self.context.state.entity::<LockRow>(&scoped(name)).unwrap_or_default();
                 waits.extend(lock.holders.iter().map(|hold| lock_wait(&scoped(""), &scoped(name), &hold.owner, hold.kept)));
             }
-            HeldBack::Negotiation | HeldBack::Isolation | HeldBack::Stopping | HeldBack::TenantBytes => {}
+            HeldBack::Negotiation | HeldBack::Isolation | HeldBack::Stopping | HeldBack::TenantBytes | HeldBack::Reuse => {}
         }
         waits
     }

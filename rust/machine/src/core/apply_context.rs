@@ -23,6 +23,7 @@ use crate::core::machine::Machine;
 use crate::core::state_context::StateContext;
 use crate::core::task_edits::{TaskEdit, TaskEdits};
 use crate::core::view::View;
+use crate::reuse::identity::ResultDigests;
 use crate::tasks::dag::GraphEdits;
 use crate::tasks::direct::DirectEdits;
 use crate::tasks::task::status_of;
@@ -74,6 +75,7 @@ pub(crate) struct ApplyContext<'a> {
     pub(crate) admission: AdmissionEdits,
     pub(crate) direct: DirectEdits,
     pub(crate) effort: Effort,
+    pub(crate) result_digests: ResultDigests,
 }
 
 impl<'a> ApplyContext<'a> {
@@ -90,6 +92,7 @@ impl<'a> ApplyContext<'a> {
             admission: AdmissionEdits::default(),
             direct: DirectEdits::new(became_ready),
             effort: Effort::default(),
+            result_digests: ResultDigests::new(),
         }
     }
 

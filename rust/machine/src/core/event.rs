@@ -20,6 +20,7 @@ impl ApplyContext<'_> {
         self.leave_queue(id, from, to)?;
         let row = self.task(id)?;
         row.status = to as i32;
+        let has_reuse = row.reuse.is_some();
         if from == Status::InputRequired
             && let Some(dialogue) = &mut row.dialogue
         {
@@ -28,7 +29,8 @@ impl ApplyContext<'_> {
         if from == Status::Ready && !matches!(to, Status::Ready | Status::Assigned) {
             self.state.signals.push(Signal::Gone { task: id });
         }
-        self.enter_status(id, kind, reason)
+        self.enter_status(id, kind, reason)?;
+        if has_reuse && to != Status::Ready { self.check_lead(id) } else { Ok(()) }
     }
 
     /// Records and signals a task's current status, after a transition or when the task is created. A ready task is then queued.

@@ -23,7 +23,8 @@ pub(super) fn arrow_allowed(from: Option<Status>, to: Status) -> bool {
         Some(Blocked) => matches!(to, Ready | Delayed | Waiting | Failed | Skipped | Cancelled),
         Some(Delayed) => matches!(to, Ready | Delayed | Failed | Cancelled),
         Some(Waiting) => matches!(to, Ready | Completed | Failed | Cancelled),
-        Some(Ready) => matches!(to, Ready | Assigned | Delayed | Failed | Cancelled),
+        // A ready task completes if it takes the result of an equal task.
+        Some(Ready) => matches!(to, Ready | Assigned | Delayed | Completed | Failed | Cancelled),
         Some(Assigned) => {
             matches!(to, Running | Ready | Delayed | Parked | Waiting | Completed | Failed | Cancelling | Cancelled)
         }

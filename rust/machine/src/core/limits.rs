@@ -214,6 +214,12 @@ pub const ANSWERS_MAX: u32 = 64;
 pub const SIGNAL_KEPT_US: u64 = 86_400_000_000;
 /// Maximum number of waiting tasks that one command admits to the queue after a shared resource is freed.
 pub const ADMITTED_MAX: usize = 1_000;
+/// A task takes no part in reuse if the results of its dependencies are larger, because hashing them delays other commands.
+pub const REUSE_INPUT_BYTES_MAX: usize = 16 << 20;
+/// Each dependency counts as this much more than its result.
+pub const REUSE_INPUT_OVERHEAD_BYTES: usize = 512;
+/// A task runs instead of waiting for an equal one if it takes more tasks than this to rule out a deadlock.
+pub const REUSE_SEARCH_TASKS_MAX: usize = 1_000;
 /// Maximum number of dependents that one command updates after their dependencies end.
 pub const DEPENDENTS_TOLD_MAX: usize = 1_000;
 /// Maximum number of tasks that one command assigns to agents directly, bypassing the scheduler. If a command makes more tasks

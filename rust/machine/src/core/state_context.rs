@@ -23,6 +23,7 @@ use crate::core::machine::Machine;
 use crate::core::task_kind::RecentKinds;
 use crate::core::values::ValueEdits;
 use crate::core::view::View;
+use crate::reuse::index::EntryEdits;
 use crate::state::entities::EntityEdits;
 use crate::state::lease::DeletedKeys;
 
@@ -84,6 +85,7 @@ pub(crate) struct StateContext<'a> {
     pub(crate) tally: Tally,
     /// The internal budgets that enforce `max_cost` and that the command has created or changed, by task.
     pub(crate) cost_limits: BTreeMap<codec::TaskId, std::sync::Arc<codec::row::BudgetRow>>,
+    pub(crate) reuse_entries: EntryEdits,
     pub(super) written_bytes: usize,
 }
 
@@ -125,6 +127,7 @@ impl<'a> StateContext<'a> {
             referring: ReferringRows::new(),
             tally: Tally::default(),
             cost_limits: BTreeMap::new(),
+            reuse_entries: EntryEdits::new(),
             written_bytes: 0,
         }
     }

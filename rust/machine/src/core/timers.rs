@@ -74,6 +74,7 @@ impl Timers {
                 timers.step_reason = ExpireReason::Delay as u8;
                 None
             }
+            Status::Ready if row.held_back == HeldBack::Reuse as i32 => None,
             Status::Ready if row.queue_ms > 0 => Some((after_ms(row.ready_cluster_us, row.queue_ms), ExpireReason::Deadline)),
             Status::Assigned => Some((row.assigned_cluster_us.saturating_add(UNCLAIMED_US), ExpireReason::Unclaimed)),
             Status::Running if row.run_ms > 0 => Some((after_ms(row.started_cluster_us, row.run_ms), ExpireReason::RunTimeout)),

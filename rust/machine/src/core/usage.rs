@@ -32,6 +32,8 @@ pub enum Measure {
     },
     /// An attempt failed or was lost, and the task will run again.
     Retried,
+    /// The task completed with the result of an equal task.
+    Reused,
     /// The task got its first warning.
     Warned,
     /// The task reached a final status, this long after it was submitted.

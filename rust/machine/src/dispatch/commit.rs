@@ -179,7 +179,7 @@ impl Machine {
             }
             self.waiting.extend(waits.cloned());
         }
-        let (waited, waits) = (old.map_or(&[][..], LiveTask::signal_waits), new.map_or(&[][..], LiveTask::signal_waits));
+        let (waited, waits) = (old.map_or(&[][..], LiveTask::other_waits), new.map_or(&[][..], LiveTask::other_waits));
         if waited != waits {
             for position in waited {
                 self.waiting.remove(position);

@@ -6,7 +6,7 @@
 //! in [`crate::steps`], which uses the same validation and the same sources of answers.
 
 use codec::command::{Ask, GiveInput, Suspend};
-use codec::row::{Cf, Dialogue, EventKind, Heard, Question, Status, TaskError, ValueKind, key};
+use codec::row::{Cf, Dialogue, Disqualification, EventKind, Heard, Question, Status, TaskError, ValueKind, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
@@ -100,6 +100,7 @@ impl ApplyContext<'_> {
         let claim = AttemptRef { task_id: &command.task_id, epoch: command.epoch, agent_id: &command.agent_id };
         let id = self.check_attempt(claim, &[Status::Assigned, Status::Running])?;
         self.check_question(id, command)?;
+        self.disqualify(id, Disqualification::Question)?;
         if status_of(self.task(id)?) == Status::Assigned {
             self.mark_started(id)?;
             self.transition(id, Status::Running, EventKind::TaskStarted, "")?;

@@ -5,7 +5,7 @@
 //! (invariants.md: addressed-signal-once).
 
 use codec::command::{Replacement, SignalTask};
-use codec::row::{EventKind, SignalQueue, key};
+use codec::row::{Disqualification, EventKind, SignalQueue, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, broken, refuse};
@@ -38,6 +38,7 @@ impl ApplyContext<'_> {
         dialogue.last_sequence += 1;
         let sequence = dialogue.last_sequence;
         self.queue_signal(id, &command.name, sequence, command.value.clone())?;
+        self.disqualify(id, Disqualification::Signal)?;
         self.emit_event(id, EventKind::TaskProgressed)?;
         self.match_signals(id, &command.name)?;
         self.check_queue(id, &tenant, command)?;
@@ -71,6 +72,7 @@ impl ApplyContext<'_> {
                           task's steps again, or retry it without a result";
             return refuse(Refusal::WrongState, "/result", detail);
         }
+        self.disqualify(id, Disqualification::ReplacedResult)?;
         while self.take_queued_signal(id, Replacement::SIGNAL)?.is_some() {}
         let dialogue = self.dialogue_of(id)?;
         dialogue.last_sequence += 1;

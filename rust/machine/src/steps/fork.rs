@@ -6,10 +6,11 @@
 
 use codec::command::{Fork, StepState, TaskSpec};
 use codec::row::{BudgetId, Cf, Dialogue, StepRow, Steps, TaskRow, ValueKind, key};
-use codec::{Outcome, Refusal, TaskId};
+use codec::{Outcome, Refusal, StepOutcome, TaskId};
 
 use crate::admission::budget::Funding;
-use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
+use crate::core::apply_context::{ApplyContext, ApplyResult, refuse, refuse_for};
+use crate::reuse::sources::qualified;
 use crate::steps::marks::{to_call_again, without_outcome};
 use crate::tasks::reopen::has_returned;
 use crate::tasks::spec::{row_of, spec_of};
@@ -63,22 +64,28 @@ impl ApplyContext<'_> {
             forked_from: original_id.to_vec(),
             forked_session: original.session().unwrap_or(&original.forked_session).to_owned(),
             body_hash: command.body_hash.clone(),
+            requested_version: original.requested_version.clone(),
+            due_wall_us: original.due_wall_us,
             ..row_of(&spec)
         };
+        if let Some((reuse, of_original)) = row.reuse.as_mut().zip(original.own_reuse()) {
+            (reuse.must_run, reuse.disqualification) = (true, of_original.disqualification);
+            reuse.disqualified_by.clone_from(&of_original.disqualified_by);
+        }
         funding.pass_to(&mut row);
         self.insert(id, row, &spec.payload)?;
-        self.copy_journal(original_id, &original, id)?;
-        self.copy_unlisted_effects(id, &original)?;
-        if self.machine.may_have_run_before_restore(&original) {
-            self.doubt_all_effects(id)?;
+        if !has_new_data {
+            self.evict(original_id)?;
         }
-        if has_new_data {
-            self.note_new_data(id, original_id)?;
+        let starts_anew = command.from_step == 0 && self.state.knows_maps();
+        if starts_anew && qualified(&original).is_none() {
+            return refuse_for(Refusal::Invalid, "/from_step", "fork_needs_step", &[]);
         }
-        let kept = self.rewind(id, command.from_step, has_returned(&original))?;
-        self.prepare_steps_for_retry(id)?;
-        self.drop_children_of_original(id, original_id)?;
-        self.check_own_results(id)?;
+        let kept = if starts_anew {
+            StepOutcome::default()
+        } else {
+            self.continue_original(id, (original_id, &original), command.from_step, has_new_data)?
+        };
         let row = self.task(id)?;
         let bytes = spec.payload.len() as u64 + crate::tasks::task::step_bytes(row) + row.checkpoint_bytes;
         self.state.check_tenant_bytes(&original.tenant, bytes)?;
@@ -88,6 +95,29 @@ impl ApplyContext<'_> {
         let outcome = Outcome { task_ids: vec![id.to_vec()], step: Some(kept.into()), ..self.answer(id)? };
         self.state.save_key(&original.tenant, &command.idempotency_key, &command.body_hash, &outcome);
         Ok(outcome)
+    }
+
+    /// Gives the fork the original's work from before the step `from_step`.
+    fn continue_original(
+        &mut self,
+        id: TaskId,
+        (original_id, original): (TaskId, &TaskRow),
+        from_step: u32,
+        has_new_data: bool,
+    ) -> ApplyResult<StepOutcome> {
+        self.copy_journal(original_id, original, id)?;
+        self.copy_unlisted_effects(id, original)?;
+        if self.machine.may_have_run_before_restore(original) {
+            self.doubt_all_effects(id)?;
+        }
+        if has_new_data {
+            self.note_new_data(id, original_id)?;
+        }
+        let kept = self.rewind(id, from_step, has_returned(original))?;
+        self.prepare_steps_for_retry(id)?;
+        self.drop_children_of_original(id, original_id)?;
+        self.check_own_results(id)?;
+        Ok(kept)
     }
 
     /// Applies the same checks to a fork as to a newly submitted task, and returns the fork's id.
@@ -118,8 +148,6 @@ impl ApplyContext<'_> {
     /// Copies the original task's recorded steps, checkpoint, answers and related data to the forked task. The steps keep their
     /// numbers, because they refer to each other by number.
     fn copy_journal(&mut self, original_id: TaskId, original: &TaskRow, id: TaskId) -> ApplyResult {
-        self.task(id)?.requested_version.clone_from(&original.requested_version);
-        self.task(id)?.due_wall_us = original.due_wall_us;
         let Some(steps) = &original.steps else { return Ok(()) };
         *self.steps_of(id)? = Steps {
             last_number: steps.last_number,

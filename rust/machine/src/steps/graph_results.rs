@@ -18,7 +18,7 @@ const ROWS_MAX: usize = 2 * CHILDREN_MAX;
 impl ApplyContext<'_> {
     /// Returns the result of a completed graph, or `None` if it is larger than a step's result, if it has too many nested tasks,
     /// or if two leaves share a name. A read of the step then assembles it.
-    pub(super) fn graph_result(&self, id: TaskId, graph: &TaskRow) -> ApplyResult<Option<Vec<u8>>> {
+    pub(crate) fn graph_result(&self, id: TaskId, graph: &TaskRow) -> ApplyResult<Option<Vec<u8>>> {
         self.assemble(id, graph, &mut 0)
     }
 
@@ -47,7 +47,7 @@ impl ApplyContext<'_> {
     }
 
     /// Returns the children on which no other child depends.
-    fn leaves(&self, children: Vec<TaskId>, graph: &TaskRow) -> ApplyResult<Vec<TaskId>> {
+    pub(crate) fn leaves(&self, children: Vec<TaskId>, graph: &TaskRow) -> ApplyResult<Vec<TaskId>> {
         let mut members = Vec::new();
         let mut inner = BTreeSet::new();
         for child in children {
@@ -64,12 +64,17 @@ impl ApplyContext<'_> {
         if status_of(row) != Status::Completed {
             return Ok(Some(NULL.to_vec()));
         }
+        self.own_result(id, row)?.map_or_else(|| self.assemble(id, row, rows_read), |own| Ok(Some(own)))
+    }
+
+    /// Returns the result of a task that has one, or `None` if it is assembled from the task's children.
+    pub(crate) fn own_result(&self, id: TaskId, row: &TaskRow) -> ApplyResult<Option<Vec<u8>>> {
+        let key = key::value(id, ValueKind::Result, 0);
         let own = match row.small_value(ValueKind::Result) {
             Some(result) => Some(result.to_vec()),
-            None => self.state.written_or_stored(Cf::Value, &key::value(id, ValueKind::Result, 0))?,
+            None if row.revision == self.state.revision => self.state.written_or_stored(Cf::Value, &key)?,
+            None => self.state.view.get(Cf::Value, &key)?,
         };
-        let own = own.unwrap_or_else(|| NULL.to_vec());
-        let is_assembled = row.join.is_some() && own == NULL;
-        if is_assembled { self.assemble(id, row, rows_read) } else { Ok(Some(own)) }
+        Ok(Some(own.unwrap_or_else(|| NULL.to_vec())).filter(|own| row.join.is_none() || own != NULL))
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use codec::TaskId;
 use codec::command::KeyRead;
-use codec::row::{LockRow, ReadState, Steps, TaskRow, TrackedRead};
+use codec::row::{Disqualification, LockRow, ReadState, Steps, TaskRow, TrackedRead};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult};
 use crate::core::limits::READS_MAX;
@@ -107,7 +107,7 @@ impl ApplyContext<'_> {
         if let Some(steps) = row.steps.as_deref_mut().filter(|_| state.tracks_reads()) {
             reads.iter().for_each(|read| track(steps, read));
         }
-        Ok(())
+        if reads.is_empty() { Ok(()) } else { self.disqualify(id, Disqualification::SharedState) }
     }
 
     /// Records that the task has overwritten this revision of a key, which settles its read if `may_settle` allows it.

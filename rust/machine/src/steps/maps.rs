@@ -157,13 +157,19 @@ impl ApplyContext<'_> {
     fn pass_on_cost(&mut self, parent: TaskId, child: TaskId) -> ApplyResult {
         let row = self.task(child)?;
         let (cost, is_deep, submit_revision) = (row.unpassed_cost(), effects::has_unlisted_work(row), row.submit_revision);
-        let has_news = is_deep || !cost.is_empty();
+        let saved = row.hit().map(|hit| hit.indirect_cost.clone());
+        let has_news = is_deep || !cost.is_empty() || saved.is_some();
         // A newer task can have the id of a deleted parent.
         if !has_news || self.find_task(parent)?.is_none_or(|edit| edit.row.submit_revision > submit_revision) {
             return Ok(());
         }
         add_amounts(&mut self.task(child)?.map.get_or_insert_default().passed_cost, &cost);
         add_amounts(&mut self.task(parent)?.spending.get_or_insert_default().deleted_cost, &cost);
+        if let Some(saved) = saved {
+            let savings = self.task(parent)?.spending.get_or_insert_default().saved_by_maps.get_or_insert_default();
+            savings.hits += 1;
+            add_amounts(&mut savings.cost, &saved);
+        }
         self.steps_of(parent)?.has_deep_maps |= is_deep;
         Ok(())
     }

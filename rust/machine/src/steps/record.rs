@@ -361,6 +361,7 @@ impl ApplyContext<'_> {
             return self.refuse_task(id, Refusal::WrongState, detail);
         }
         self.note_forgotten_reads(id)?;
+        self.check_tolerated_failures(id)?;
         self.delete_steps(id)?;
         forget_hand_backs(self.task(id)?);
         self.state.set_value(key::value(id, ValueKind::Notes, 0), None)?;

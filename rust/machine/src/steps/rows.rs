@@ -8,6 +8,7 @@ use codec::row::{self, Cf, ReadError, STEPS_LABEL, StepIndexRow, StepRow, Steps,
 use crate::core::apply_context::{ApplyContext, ApplyResult, broken};
 use crate::core::limits::{STEP_BYTES_MAX, STEPS_MAX};
 use crate::core::values::decoded;
+use crate::reuse::sources::disqualification_of;
 
 /// Approximate upper bound on the size of a step's row without its result, used to check for room before the row is built.
 pub(super) const ROW_OVERHEAD_BYTES: u64 = 1_024;
@@ -93,7 +94,7 @@ impl ApplyContext<'_> {
         Ok(self.state.read_value(&key::step_index(id, step))?.map(|value| decoded(&value)).transpose()?)
     }
 
-    pub(super) fn step_row(&self, id: TaskId, number: u32) -> ApplyResult<StepRow> {
+    pub(crate) fn step_row(&self, id: TaskId, number: u32) -> ApplyResult<StepRow> {
         match self.state.read_value(&key::step(id, number))? {
             Some(value) => Ok(decoded(&value)?),
             None => broken(format!("step {number} of task {id} is named by its index and missing")),
@@ -126,6 +127,9 @@ impl ApplyContext<'_> {
     /// steps finished.
     pub(super) fn put_step(&mut self, id: TaskId, before: Option<StepIndexRow>, mut step: StepRow) -> ApplyResult {
         let number = self.next_number(id)?;
+        if let Some(why) = disqualification_of(&step) {
+            self.disqualify(id, why)?;
+        }
         if step.state() == StepState::Begun {
             self.count_open_effect(id, 1)?;
         }
@@ -209,7 +213,7 @@ impl ApplyContext<'_> {
     }
 
     /// Returns the index rows of all of a task's steps, ordered by number.
-    pub(super) fn all_steps(&self, id: TaskId) -> ApplyResult<Vec<StepIndexRow>> {
+    pub(crate) fn all_steps(&self, id: TaskId) -> ApplyResult<Vec<StepIndexRow>> {
         let values = self.state.scan_values(&key::value(id, ValueKind::StepIndex, 0))?;
         let mut found = values.values().map(|value| decoded(value)).collect::<Result<Vec<StepIndexRow>, _>>()?;
         found.sort_unstable_by_key(|index| index.number);

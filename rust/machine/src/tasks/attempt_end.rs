@@ -298,6 +298,10 @@ impl ApplyContext<'_> {
         }
         let wall_us = self.state.wall_us.max(1);
         let row = self.task(id)?;
+        if row.reuse.is_some() && status == Status::Completed && !row.cancel_requested {
+            self.offer_result(id)?;
+        }
+        let row = self.task(id)?;
         end_function(row);
         // A cancelled task may get one more attempt to clean up. If a budget or a conflict fails that attempt, the task must
         // still end as cancelled.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use codec::command::{AcquireLock, Assign, Assignment, Complete, LockOwner, Progress, Spend, Start};
-use codec::row::{Cf, EventKind, HeldBack, Status, TaskRow, ValueKind, key};
+use codec::row::{Cf, Disqualification, EventKind, HeldBack, Status, TaskRow, ValueKind, key};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::Signal;
@@ -315,6 +315,9 @@ impl ApplyContext<'_> {
     pub(super) fn apply_completion(&mut self, id: TaskId, command: &Complete) -> ApplyResult {
         let cancelled = status_of(self.task(id)?) == Status::Cancelling;
         let original = self.original_of(id)?;
+        if !command.reads.is_empty() {
+            self.disqualify(id, Disqualification::SharedState)?;
+        }
         self.mark_started(id)?;
         self.agents.count_result(&command.agent_id, true);
         self.end_attempt(id, Some(true), command.quality_bp, false)?;
@@ -372,6 +375,7 @@ impl ApplyContext<'_> {
             return refuse(Refusal::Invalid, "/task_id", "the task is another tenant's");
         }
         let (since, priority, releases_while_waiting) = (row.submit_revision, row.priority, row.releases_while_waiting);
+        self.disqualify(id, Disqualification::Claims)?;
         let ancestors = self.ancestors(id).filter(|_| self.state.knows_journal()).map(|above| above.to_vec()).collect();
         Ok(Seniority { since, priority, ancestors, releases_while_waiting })
     }

@@ -195,7 +195,8 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         (row.open_dependencies, row.restart_revision) = (open, state.revision);
-        if row.has_work() {
+        self.forget_identity(id)?;
+        if self.task(id)?.has_work() {
             self.end_attempt(id, None, None, true)?;
             self.drop_children(id)?;
             self.discard_work(id, Answers::Keep)?;
@@ -230,6 +231,7 @@ impl ApplyContext<'_> {
                            forget_steps, run again too.";
             self.warn(id, "effects_may_repeat", message)?;
         }
+        self.forget_identity(id)?;
         self.roll_back_steps(id, 0, answers)?;
         self.note_change(id, INPUTS_CHANGED)?;
         if answers == Answers::AskAgain || self.state.asks_again_after_changes() {

@@ -38,6 +38,7 @@ fn clone_row(task: &TaskRow, id: TaskId) -> TaskRow {
         clone_of: id.to_vec(),
         run: task.run.clone(),
         due_wall_us: task.due_wall_us,
+        reuse: task.reuse.as_ref().map(|_| Box::default()),
         checkpoint_reads: task.checkpoint_reads.clone(),
         status: Status::Ready as i32,
         ..TaskRow::default()

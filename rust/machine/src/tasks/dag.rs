@@ -268,7 +268,7 @@ impl ApplyContext<'_> {
     }
 
     /// Returns whether the task's graph has completed without it. The graph's result must then no longer change.
-    pub(super) fn has_lost_race(&mut self, id: TaskId) -> ApplyResult<bool> {
+    pub(crate) fn has_lost_race(&mut self, id: TaskId) -> ApplyResult<bool> {
         let row = self.task(id)?;
         let Some(parent) = parent_of(row).filter(|_| row.call.is_none()) else { return Ok(false) };
         let is_over = !self.is_live(parent) && self.state.knows_maps();

@@ -1,13 +1,15 @@
 //! Deletes an ended task and its descendants on request, by the same rules and with the same effects as retention.
+//!
+//! A completed child with `reuse` stays with its job, and only its result is evicted. The outcome then has its status.
 
 use codec::command::DeleteTask;
-use codec::row::{Cf, TaskRow, index};
+use codec::row::{Cf, Status, TaskRow, index};
 use codec::{Outcome, Refusal, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::core::effort::row_effort;
 use crate::core::limits::{EFFORT_PORTION, RETENTION_ITEMS_MAX, STEPS_MAX};
-use crate::tasks::task::{stored_bytes, task_row};
+use crate::tasks::task::{parent_of, stored_bytes, task_row};
 
 /// A task on the path from the root to the task that is deleted next.
 struct Visit {
@@ -52,18 +54,32 @@ impl ApplyContext<'_> {
             return refuse(Refusal::Invalid, "/id", "a task id has 16 bytes");
         };
         let Some(root) = self.visit(id)? else { return refuse(Refusal::NotFound, "", format!("no task {id}")) };
+        let parent = parent_of(&root.row).map(|parent| self.visit(parent)).transpose()?.flatten();
+        let parent = parent.filter(|parent| parent.row.submit_revision <= root.row.submit_revision);
+        if parent.is_some() && root.row.own_reuse().is_some() && root.row.status() == Status::Completed {
+            self.evict(id)?;
+            return Ok(Outcome { status: root.row.status, ..Outcome::accepted(self.state.revision) });
+        }
         self.check_deletable(&root)?;
         // The parent's result and cost are assembled from its children, and its retry relies on their effects being recorded.
-        if let Ok(parent) = TaskId::from_slice(&root.row.parent_id)
-            && self.visit(parent)?.is_some_and(|parent| parent.row.submit_revision <= root.row.submit_revision)
-        {
-            return refuse(Refusal::WrongState, "", format!("a child of {parent} cannot be deleted"));
+        if let Some(parent) = parent {
+            return refuse(Refusal::WrongState, "", format!("a child of {} cannot be deleted", parent.id));
         }
         let mut portion = Portion::default();
         self.add_tree(id, &mut portion)?;
+        self.evict_deleted_hits(&portion.ids)?;
         self.forget_tasks(portion.ids)?;
         self.forget_values()?;
         Ok(Outcome::accepted(self.state.revision))
+    }
+
+    fn evict_deleted_hits(&mut self, ids: &[TaskId]) -> ApplyResult {
+        for id in ids {
+            if let Some(row) = self.peek_task(*id)? {
+                self.state.evict_source_of(*id, &row)?;
+            }
+        }
+        Ok(())
     }
 
     /// Adds a task and its descendants to `portion`, and returns whether they all fit. Children come before their parents, so that

@@ -92,6 +92,7 @@ impl Inheritance {
             labels: if row.labels.is_empty() { parent_row.labels.clone() } else { self.with_inherited(row.labels) },
             run: parent_row.run.clone(),
             due_wall_us: parent_row.due_wall_us,
+            reuse: row.reuse.or_else(|| parent_row.reuse.as_ref().map(|_| Box::default())),
             deadline_wall_us: or(row.deadline_wall_us, parent_row.deadline_wall_us),
             ..row
         }

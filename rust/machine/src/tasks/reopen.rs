@@ -213,6 +213,7 @@ impl ApplyContext<'_> {
     fn open_again(&mut self, id: TaskId, opens: Opens, open_dependencies: u32) -> ApplyResult {
         let is_empty_graph = is_empty_graph(self.task(id)?);
         let opens = if is_empty_graph { Opens::AsGraph } else { opens };
+        self.forget_identity(id)?;
         if opens == Opens::Anew {
             self.discard_work(id, Answers::Keep)?;
         }

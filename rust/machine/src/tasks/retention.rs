@@ -525,6 +525,7 @@ impl ApplyContext<'_> {
                 costs.pass_on(id, &row);
             }
             state.forget_lost_claims(id);
+            state.remove_reuse_entry(id, &row)?;
             if let (Some(parent), Some(step), Some(_)) = (parent_of(&row), &row.call, &row.map)
                 && !map_parents.contains(&parent)
                 && child_of_step(&|cf, key| state.view.get(cf, key), parent, step)? == Some(row.id_in_step(id))

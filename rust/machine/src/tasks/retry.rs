@@ -1,11 +1,13 @@
 //! Manual retries, which revive a failed or parked task with fresh attempts.
 
 use codec::command::Retry;
-use codec::row::{Cf, EventKind, Status, TaskRow, ValueKind, key};
-use codec::{Outcome, Refusal, TaskId};
+use codec::row::{Cf, Disqualification, EventKind, Status, TaskRow, ValueKind, key};
+use codec::{Outcome, Refusal, StepOutcome, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
 use crate::questions::outdated::DATA_CHANGED;
+use crate::reuse::sources::qualified;
+use crate::steps::rewind::Answers;
 use crate::steps::tolerated_failures::has_failed_options;
 use crate::tasks::dag::{Part, Verdict, count_child, verdict};
 use crate::tasks::reopen::{has_returned, is_graph};
@@ -13,19 +15,28 @@ use crate::tasks::task::{dependencies_of, dependency_failure_of, parent_of, stat
 
 impl ApplyContext<'_> {
     /// Retries a parked or failed task with a fresh set of attempts. Retrying an ended graph, or one of its tasks, resumes the
-    /// graph. A cancelled task resumes, and a completed one runs the children again whose failure it has tolerated.
+    /// graph. A cancelled task resumes, and a completed one runs the children again whose failure it has tolerated. A completed
+    /// task with `reuse` that has only computed runs again from its start.
     pub(crate) fn retry(&mut self, command: &Retry) -> ApplyResult<Outcome> {
         let (id, _) = self.named_task(&command.task_id)?;
         let may_have_tolerated =
             command.from_step == 0 && self.state.knows_maps() && status_of(self.task(id)?) == Status::Completed;
         let tolerated = if may_have_tolerated { self.tolerated_calls(id)? } else { Vec::new() };
-        if command.from_step == 0 && tolerated.is_empty() {
+        let row = self.task(id)?;
+        let starts_anew = may_have_tolerated && qualified(row).is_some();
+        if let Some(reuse) = &mut row.reuse {
+            reuse.must_run = true;
+        }
+        self.evict(id)?;
+        if command.from_step == 0 && tolerated.is_empty() && !starts_anew {
             let root = self.root_to_resume(id)?;
             return self.run_again(id, root, command);
         }
         self.check_rewind(id)?;
         let returned = has_returned(self.task(id)?);
-        let kept = if tolerated.is_empty() {
+        let kept = if starts_anew {
+            self.discard_work(id, Answers::Keep).map(|()| StepOutcome::default())?
+        } else if tolerated.is_empty() {
             self.rewind(id, command.from_step, returned)?
         } else {
             self.rewind_to_calls(id, &tolerated)?
@@ -181,6 +192,7 @@ impl ApplyContext<'_> {
             let (row, state) = self.task_and_state(id)?;
             if state.knows_journal() && state.payload_of(id, row)?.as_ref() != Some(payload) {
                 self.note_new_data(id, id)?;
+                self.note_data(id, payload)?;
             }
             let (row, state) = self.task_and_state(id)?;
             let is_small = state.is_small_value(payload);
@@ -204,6 +216,12 @@ impl ApplyContext<'_> {
         }
         self.note_change_since(id, original, DATA_CHANGED)?;
         self.discard_outdated_checkpoint(id)?;
+        let row = self.task(id)?;
+        if row.has_checkpoint || row.steps.as_ref().is_some_and(|steps| steps.count > 0) {
+            self.disqualify(id, Disqualification::ChangedInputs)?;
+        } else {
+            self.disqualify_ancestors(id, Disqualification::ChangedInputs)?;
+        }
         if self.task(id)?.has_checkpoint && self.state.discards_outdated_checkpoints() {
             let message = "The task has new data, but continues from its checkpoint, because forget_steps has deleted its \
                            earlier steps. Submit it anew if the checkpoint depends on the old data.";

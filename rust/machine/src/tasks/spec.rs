@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use codec::command::{Amount, Requirements, StartRules, TaskSpec};
-use codec::row::{Status, TaskRow};
+use codec::row::{Reuse, Status, TaskRow};
 
 use crate::core::limits;
 
@@ -49,6 +49,7 @@ pub(crate) fn row_of(spec: &TaskSpec) -> TaskRow {
         releases_while_waiting: spec.releases_while_waiting,
         resume_over_budget: spec.resume_over_budget,
         sharing: spec.sharing.clone(),
+        reuse: (!spec.reuse.is_empty()).then(|| Reuse { version: spec.reuse.clone(), ..Reuse::default() }.into()),
         status: Status::Ready as i32,
         ..TaskRow::default()
     }
@@ -83,6 +84,7 @@ pub(crate) fn spec_of(row: &TaskRow, payload: Vec<u8>, wall_us: u64) -> TaskSpec
         sharing: row.sharing.clone(),
         releases_while_waiting: row.releases_while_waiting,
         resume_over_budget: row.resume_over_budget,
+        reuse: row.own_reuse().map(|reuse| reuse.version.clone()).unwrap_or_default(),
         name: row.name.clone(),
         optional: row.optional,
         not_before_wall_us: row.not_before_wall_us,

@@ -201,7 +201,7 @@ impl ApplyContext<'_> {
         self.graph.link(id, row);
         self.state.add_payload(id, row, payload);
         self.effort.add_row(row.encoded_len());
-        Ok(())
+        if row.reuse.is_some() { self.begin_reuse(id, payload) } else { Ok(()) }
     }
 
     /// Handles a submission whose task id already exists. Returns the original outcome if the body is the same, and rejects it
@@ -352,6 +352,13 @@ pub(crate) fn check_spec(spec: &TaskSpec) -> Result<TaskId, (&'static str, Strin
         return Err((
             "/gang",
             "its members would hold what the others wait for: leave out reads, writes, budget and quotas".into(),
+        ));
+    }
+    let is_one_function = !gang && !spec.plans && spec.join.is_none();
+    if spec.reuse.len() > limits::NAME_BYTES_MAX || !(spec.reuse.is_empty() || is_one_function) {
+        return Err((
+            "/reuse",
+            format!("a planner or a gang's task cannot have it, and its limit is {} bytes", limits::NAME_BYTES_MAX),
         ));
     }
     match spec.start.as_deref().and_then(crate::admission::start_limits::fault) {

@@ -16,6 +16,7 @@ use crate::admission::queue::{self, QueuePosition};
 use crate::core::decoded::Ticket;
 use crate::core::timers::Timers;
 use crate::questions::signals;
+use crate::reuse::waiting::unpaid_place;
 use crate::tasks::{direct, footprint};
 
 /// The in-memory state of a task that has not ended.
@@ -33,8 +34,8 @@ pub struct LiveTask {
     /// The key of the shared resource that the task is waiting for, and the task's queue position. `None` if no resource blocks
     /// the task.
     waits: Option<Box<(Vec<u8>, QueuePosition)>>,
-    /// The task's entries in the index of waiting tasks, one for each signal that it is waiting for.
-    signal_waits: Box<[(Vec<u8>, QueuePosition)]>,
+    /// The task's entries in the index of waiting tasks, for the signals and the equal task that would end its wait.
+    other_waits: Box<[(Vec<u8>, QueuePosition)]>,
     /// The resource claims that the task holds or is waiting for.
     claims: Option<Box<Claimant>>,
     tenure: Option<Box<Tenure>>,
@@ -57,7 +58,7 @@ impl LiveTask {
             timers: Timers::of(row),
             waits_since: direct::waits_since(row).and_then(NonZeroU64::new),
             waits: queue::place_of(id, row).map(Box::new),
-            signal_waits: signals::places_of(id, row),
+            other_waits: signals::places_of(id, row).into_iter().chain(unpaid_place(id, row)).collect(),
             claims: claims::standing(id, row).map(Box::new),
             tenure: Tenure::of(row),
             cached: Ticket::default(),
@@ -115,8 +116,8 @@ impl LiveTask {
         self.waits.as_deref()
     }
 
-    pub(crate) fn signal_waits(&self) -> &[(Vec<u8>, QueuePosition)] {
-        &self.signal_waits
+    pub(crate) fn other_waits(&self) -> &[(Vec<u8>, QueuePosition)] {
+        &self.other_waits
     }
 
     pub(crate) fn claims(&self) -> Option<&Claimant> {

@@ -87,6 +87,9 @@ pub(super) fn write_assignment(
     if task.due_wall_us > 0 {
         object.time("due_at", task.due_wall_us);
     }
+    if task.reuse.is_some() {
+        object.boolean("may_be_reused", true);
+    }
     object.time("deadline", task.deadline_wall_us);
     object.number("run_ms", task.run_ms);
     object.text_or_null("quota", &task.quota);

@@ -360,6 +360,9 @@ pub(super) fn task(out: &mut Vec<u8>, spec: &TaskSpec) {
     object.ids("dependencies", spec.dependencies.iter().map(Vec::as_slice));
     object.text("on_dependency_failure", dependency_failure(spec.on_dependency_failure()));
     object.boolean("optional", spec.optional);
+    if !spec.reuse.is_empty() {
+        object.text("reuse", &spec.reuse);
+    }
     object.time("not_before", spec.not_before_wall_us);
     object.time("deadline", spec.deadline_wall_us);
     object.number("queue_ms", spec.queue_ms);

@@ -63,6 +63,29 @@ fn write_sums(out: &mut Vec<u8>, sums: &Sums) {
     object.end();
 }
 
+/// The hits among a task and its descendants, and what their sources have cost.
+#[derive(Default)]
+struct Saved {
+    hits: u64,
+    sums: Sums,
+}
+
+impl Saved {
+    fn add_hit(&mut self, task: &TaskRow) {
+        if let Some(hit) = task.hit() {
+            self.hits += 1;
+            add_amounts(&mut self.sums, hit.indirect_cost.iter());
+        }
+    }
+
+    fn add_maps(&mut self, task: &TaskRow) {
+        if let Some(savings) = task.spending.as_ref().and_then(|spending| spending.saved_by_maps.as_ref()) {
+            self.hits += savings.hits;
+            add_amounts(&mut self.sums, savings.cost.iter());
+        }
+    }
+}
+
 /// Returns the cost of a task, alone and together with its descendants, or `None` if the task is unknown.
 pub fn task_cost(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
     cost_of_at_most(rows, id, limits::COST_TASKS_MAX)
@@ -79,6 +102,9 @@ fn cost_of_at_most(rows: &dyn StateRead, id: TaskId, tasks_max: u64) -> Result<O
     let mut is_complete = add_cost(&mut own, &task);
     let (mut total, mut tasks, mut parents) = (own.clone(), 1, vec![(id, summed_children(&task))]);
     let mut unread = 0;
+    let mut saved = Saved::default();
+    saved.add_hit(&task);
+    saved.add_maps(&task);
     is_complete &= add_amounts(&mut total, task.deleted_cost());
     while let Some((parent, summed)) = parents.pop() {
         let mut is_full = false;
@@ -92,6 +118,10 @@ fn cost_of_at_most(rows: &dyn StateRead, id: TaskId, tasks_max: u64) -> Result<O
             // that reused the id.
             if !is_full && row.tenant == task.tenant {
                 is_complete &= add_amounts(&mut total, row.unpassed_cost().iter().chain(row.deleted_cost()));
+                saved.add_maps(&row);
+                if row.map.is_none() {
+                    saved.add_hit(&row);
+                }
                 // Only a task that has run or is a graph can have children.
                 parents.extend((row.attempts > 0 || row.join.is_some()).then(|| (child, summed_children(&row))));
             }
@@ -111,6 +141,10 @@ fn cost_of_at_most(rows: &dyn StateRead, id: TaskId, tasks_max: u64) -> Result<O
     write_sums(object.value("own"), &own);
     object.number("tasks", tasks + unread);
     object.boolean("complete", is_complete);
+    if saved.hits > 0 {
+        object.number("reused", saved.hits);
+        write_sums(object.value("saved"), &saved.sums);
+    }
     if task.has_max_cost() {
         units(object.value("max_cost"), &find_budget(rows, &task.tenant, &BudgetId::of_task(id))?);
     }

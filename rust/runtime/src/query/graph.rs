@@ -105,6 +105,7 @@ fn node(out: &mut Vec<u8>, id: TaskId, task: &TaskRow) {
     if task.status() == codec::row::Status::InputRequired && !super::people::awaits_answer(task) {
         object.boolean("awaits_signal", true);
     }
+    super::reuse::hit_or_wait(&mut object, task);
     object.text_or_null("assigned_agent_id", &task.assigned_agent_id);
     object.decimal("progress", task.progress_bp.into(), 4);
     object.time("started_at", task.started_wall_us);

@@ -37,6 +37,7 @@ mod people;
 mod placement;
 mod raft_log;
 mod result;
+mod reuse;
 mod search;
 mod status;
 mod step;

@@ -52,6 +52,7 @@ pub fn placement(rows: &dyn StateRead, id: TaskId) -> Result<Option<Vec<u8>>> {
         item.end();
     });
     held_back(object.value("held_back"), rows, &task)?;
+    super::reuse::explain(&mut object, rows, id, &task)?;
     object.raw_or_null("pause", pause_of(rows, id)?.as_deref());
     object.raw_or_null("waits_for", waits_for(rows, &task)?.or(waits_for_lock(rows, id, &task)?).as_deref());
     if task.status() == Status::InputRequired {

@@ -108,6 +108,7 @@ fn fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &Task
             object.id(name, other);
         }
     }
+    super::reuse::hit_or_wait(object, task);
     super::conversation::session_of(object, task);
     if task.due_wall_us > 0 {
         object.time("due_at", task.due_wall_us);
@@ -172,6 +173,9 @@ fn policy_fields(object: &mut Object<'_>, task: &TaskRow) {
     start_rules(object, task.start.as_deref());
     if task.resume_over_budget {
         object.boolean("resume_over_budget", true);
+    }
+    if let Some(reuse) = task.own_reuse() {
+        object.text("reuse", &reuse.version);
     }
     if task.releases_while_waiting {
         object.boolean("hold_while_waiting", false);

@@ -56,6 +56,8 @@ struct TypeTotals {
     retries: u64,
     #[serde(default)]
     warned: u64,
+    #[serde(default)]
+    reused: u64,
     duration: Times,
     run: Times,
     wait: Times,
@@ -122,6 +124,10 @@ fn add(totals: &mut TypeTotals, model_count: &mut usize, units: &mut BTreeSet<St
         Measure::Ran { us } => return totals.run.record(*us),
         Measure::Warned => {
             totals.warned += 1;
+            return;
+        }
+        Measure::Reused => {
+            totals.reused += 1;
             return;
         }
         Measure::Retried => {

@@ -256,7 +256,10 @@ impl World {
         self.propose_all_for_agent(agent, vec![body])
     }
 
-    fn propose_all_for_agent(&mut self, agent: usize, bodies: Vec<Body>) -> u64 {
+    fn propose_all_for_agent(&mut self, agent: usize, mut bodies: Vec<Body>) -> u64 {
+        if self.budget.reuses {
+            bodies.iter_mut().for_each(crate::reuse::allow_in_children);
+        }
         let this = &mut self.agents[agent];
         let serial = this.next_request;
         this.next_request += 1;

@@ -263,6 +263,9 @@ impl World {
             if self.budget.blobs && self.invariants.replay.begun() {
                 self.add_blobs(client);
             }
+            if self.budget.reuses {
+                self.add_reuse(client);
+            }
         }
         self.check_named_read(client)?;
         self.attempt(client);
@@ -288,6 +291,16 @@ impl World {
             *operation = Some(Operation::Write { body: blobs::upload_step(rng, replay) });
         } else if let Some(operation) = operation {
             blobs::refer(rng, replay, operation);
+        }
+    }
+
+    fn add_reuse(&mut self, client: usize) {
+        let Client { rng, operation, .. } = &mut self.clients[client];
+        if rng.chance(3_500) {
+            *operation =
+                Some(crate::reuse::operation(rng, self.invariants.tasks.known(), self.report.operations.into(), self.now));
+        } else if let Some(Operation::Submit { tasks, .. }) = operation {
+            crate::reuse::allow(tasks);
         }
     }
 

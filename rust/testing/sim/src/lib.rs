@@ -27,6 +27,7 @@ pub mod profile;
 mod queue;
 mod raft_side;
 mod raft_turn;
+mod reuse;
 pub mod rng;
 mod run;
 mod scale;

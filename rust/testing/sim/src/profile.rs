@@ -52,6 +52,8 @@ pub enum Profile {
     Lagging,
     /// Disks that are slow or stalled for many seconds. Tasks must keep completing meanwhile.
     Sick,
+    /// Like the `Steps` profile, but most tasks have `reuse` and many are equal. Clients also evict results.
+    Reuse,
 }
 
 /// One kind of fault.
@@ -149,6 +151,8 @@ pub struct Budget {
     pub sessions: bool,
     /// See [`Profile::Support`].
     pub support: bool,
+    /// See [`Profile::Reuse`].
+    pub reuses: bool,
     /// Whether clients set short retention limits. See [`Profile::Retention`].
     pub forgets: bool,
     /// The time until which the nodes report that they support only the floor, or 0 to start at the newest machine version.
@@ -343,6 +347,7 @@ impl Profile {
             Profile::Lagging => "lagging",
             Profile::Scale => "scale",
             Profile::Sick => "sick",
+            Profile::Reuse => "reuse",
         }
     }
 
@@ -361,6 +366,7 @@ impl Profile {
                 Self::Lagging,
                 Self::Scale,
                 Self::Sick,
+                Self::Reuse,
             ])
             .find(|p| p.name() == name)
     }
@@ -385,16 +391,21 @@ impl Profile {
             | Profile::Steps
             | Profile::Retention
             | Profile::Sessions
+            | Profile::Reuse
             | Profile::Support => EVERYTHING,
         };
         let mut budget = Budget {
             kinds,
             faults: rng.range(21, 27),
             fault_us: rng.range(6_000_000, 8_500_000),
-            shares: matches!(self, Profile::Shared | Profile::Steps | Profile::Blobs | Profile::Sessions | Profile::Support),
-            steps: matches!(self, Profile::Steps | Profile::Blobs | Profile::Sessions | Profile::Support),
+            shares: matches!(
+                self,
+                Profile::Shared | Profile::Steps | Profile::Blobs | Profile::Sessions | Profile::Support | Profile::Reuse
+            ),
+            steps: matches!(self, Profile::Steps | Profile::Blobs | Profile::Sessions | Profile::Support | Profile::Reuse),
             sessions: matches!(self, Profile::Sessions | Profile::Support),
             support: self == Profile::Support,
+            reuses: self == Profile::Reuse,
             blobs: self == Profile::Blobs,
             forgets: self == Profile::Retention,
             upgrade_us: 0,

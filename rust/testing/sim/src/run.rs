@@ -41,6 +41,7 @@ pub fn run(options: &Options) -> Report {
     report.events = world.trace.events;
     report.tasks = world.invariants.tasks.known().len() as u32;
     (report.answers, report.last_attempts) = (world.invariants.journal.answers, world.invariants.journal.last_attempts());
+    report.hits = world.invariants.reuse.hits;
     (report.steps, report.wakes) = (world.invariants.steps.recorded() as u32, world.invariants.wakes.woken);
     report.elections = world.invariants.election.elections();
     report.entries = world.invariants.replay.last();

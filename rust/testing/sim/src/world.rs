@@ -139,6 +139,8 @@ pub struct Report {
     /// Number of steps that were recorded. `wakes` is the number of suspended tasks that resumed.
     pub steps: u32,
     pub wakes: u32,
+    /// Number of tasks that completed with the result of an equal task.
+    pub hits: u32,
     /// Number of answers that clients gave to a question identified by its id. The next field, `last_attempts`, counts the tasks
     /// that were cancelled while suspended.
     pub answers: u32,

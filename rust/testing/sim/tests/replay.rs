@@ -38,6 +38,11 @@ fn a_transfer_ends_when_its_response_is_lost() {
 }
 
 #[test]
+fn the_reuse_profile_has_hits() {
+    assert!(clean(&options(1, Profile::Reuse, 3)).hits > 10);
+}
+
+#[test]
 fn only_the_steps_profile_records_steps() {
     let report = clean(&options(1, Profile::Steps, 3));
     assert!(report.steps > 0 && report.wakes > 0, "{report:?}");

@@ -76,8 +76,8 @@ impl Scenario {
     /// Builds the task for `submit NAME [OPTION...]`.
     ///
     /// The options are `after=A,B`, `on=fail|skip|run`, `attempts=`, `run_ms=`, `queue_ms=`, `total_ms=`, `wait_ms=`, `slots=`,
-    /// `key=`, `body=`, `limit=KEY:MAX`, `gang=ID:SIZE`, `cost=UNIT:AMOUNT,...`, `priority=`, `deadline_ms=`, `predicted_ms=` and
-    /// those of [`Scenario::sharing`].
+    /// `key=`, `body=`, `limit=KEY:MAX`, `gang=ID:SIZE`, `cost=UNIT:AMOUNT,...`, `priority=`, `deadline_ms=`, `predicted_ms=`,
+    /// `reuse=`, `data=` and those of [`Scenario::sharing`].
     pub(crate) fn spec(&mut self, name: &str, words: &Words<'_>) -> TaskSpec {
         let task = self.task(name);
         let dependencies = words.list("after").into_iter().map(|d| self.task(d).to_vec()).collect();
@@ -100,6 +100,8 @@ impl Scenario {
             plans: words.flag("plans"),
             releases_while_waiting: words.flag("releases"),
             resume_over_budget: words.flag("resumes"),
+            reuse: words.options.get("reuse").copied().unwrap_or_default().into(),
+            payload: words.options.get("data").map_or(spec(task).payload, |json| json.as_bytes().to_vec()),
             idempotent: words.flag("idempotent"),
             retry: words.number("attempts").map(|n| RetryPolicy {
                 max_attempts: n as u32,
@@ -232,6 +234,7 @@ impl Scenario {
                 from_step: words.number("from").unwrap_or(0) as u32,
                 replacement: replacement(words),
             }),
+            "delete-task" => Body::DeleteTask(DeleteTask { task_id: self.task(words.at(1)).to_vec() }),
             // Syntax: `offer TASK deadline_ms=`
             "offer" => {
                 let task_id = self.task(words.at(1)).to_vec();

@@ -11,7 +11,7 @@ pub fn allowed(from: Status, to: Status, retried: bool) -> bool {
         Blocked => &[Ready, Delayed, Waiting, Failed, Skipped, Cancelled],
         Delayed => &[Ready, Delayed, Failed, Cancelled],
         Waiting => &[Ready, Completed, Failed, Cancelled],
-        Ready => &[Ready, Assigned, Delayed, Failed, Cancelled],
+        Ready => &[Ready, Assigned, Delayed, Completed, Failed, Cancelled],
         Assigned => &[Running, Ready, Delayed, Parked, Waiting, Completed, Failed, Cancelling, Cancelled],
         Running => &[Ready, Delayed, Parked, Waiting, InputRequired, Completed, Failed, Cancelling, Cancelled],
         Cancelling => &[Ready, Completed, Failed, Cancelled],

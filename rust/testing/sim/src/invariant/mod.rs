@@ -44,6 +44,7 @@ pub mod progress;
 pub mod reads;
 pub mod replay;
 pub mod retention;
+pub mod reuse;
 pub mod rows;
 pub mod snapshot_replay;
 pub mod starts;
@@ -131,6 +132,7 @@ pub struct Invariants {
     pub step_costs: step_costs::StepCosts,
     pub journal: journal::Journal,
     pub wakes: wakes::Wakes,
+    pub reuse: reuse::Reuse,
     /// Number of writes to the state stores of all nodes.
     pub writes: u64,
 }
@@ -258,6 +260,7 @@ impl Invariants {
                 self.capacity.command(command);
                 self.budgets.command(command);
                 self.blobs.command(command);
+                self.reuse.command(command, &self.tasks)?;
                 for event in &command.events {
                     self.tasks.event(command.revision, event)?;
                     self.keys.event(command.revision, event, &self.acknowledged)?;
@@ -278,6 +281,7 @@ impl Invariants {
             }
             self.budgets.entry(&self.replay.rows, self.replay.machine())?;
             self.blobs.entry(&self.replay)?;
+            self.reuse.entry(&self.replay)?;
             status_sum::entry(&self.tasks, self.replay.machine())?;
             if entry.index.is_multiple_of(indexes::EVERY) {
                 indexes::stored(&self.replay.rows)?;
