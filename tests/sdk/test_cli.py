@@ -46,6 +46,7 @@ async def test_the_agent_command_runs_a_task_from_the_submit_command(url: str, c
         "taskquorum.steps": "true",
         "taskquorum.journal": "true",
         "taskquorum.maps": "true",
+        "taskquorum.arrays": "true",
         "taskquorum.stop_ms": "30000",
     }
     assert shown["resources"] == {"slots": 3}

@@ -1,6 +1,7 @@
 // Sends requests to any node of the cluster. A request is retried only if it cannot take effect twice.
 
 import { parseServers } from "./addresses.ts";
+import { shared } from "./copies.ts";
 import { ProblemError, UnreachableError } from "./errors.ts";
 import { Failure, rejected, unanswered } from "./failures.ts";
 import { Liveness } from "./liveness.ts";
@@ -45,6 +46,15 @@ export interface Call extends Abortable {
   tenant?: string;
   /** A revision that is new enough for the call's reads. Without it, they are linearizable. */
   minRevision?: number;
+}
+
+/** Each returns the id of the calling task, if equal tasks may reuse its result. The agent adds one. */
+export const stateUsers = shared("state-users", (): (() => string | undefined)[] => []);
+
+/** Names the calling task in a request for keys or sessions, so that equal tasks do not reuse its result. */
+function withStateUser(request: Request): Request {
+  const id = /^\/(state|txn|sessions)/.test(request.path) ? stateUsers.map((find) => find()).find(Boolean) : undefined;
+  return id === undefined ? request : { ...request, headers: { ...request.headers, "Taskquorum-State-User": id } };
 }
 
 export type Query = Record<string, string | number | boolean | null | undefined>;
@@ -130,7 +140,8 @@ export class Link {
   }
 
   /** Returns the body of the response. */
-  async send(call: Call, request: Request): Promise<Uint8Array<ArrayBuffer>> {
+  async send(call: Call, given: Request): Promise<Uint8Array<ArrayBuffer>> {
+    const request = withStateUser(given);
     const pauseAfter = this.#retries(call, request);
     const probe = probeFor(request.method, request.path);
     for (;;) {

@@ -56,6 +56,7 @@ from taskquorum.common.lease import Lease, lease_clock
 from taskquorum.common.money import DEFAULT_CURRENCY, parse_amounts
 from taskquorum.common.offloading import Source
 from taskquorum.common.protocol import CLOSE_SIGNAL, OFFLOADED_BYTES_MAX, SAFE_DEFAULTS_VERSION, STATE_USER_HEADER, STEPS_MAX
+from taskquorum.common.typed_values import declares_array
 from taskquorum.common.wrapped_floats import encode_wrapped, unwrapped
 from taskquorum.common.yes_or_no import YES_OR_NO, suits_yes_or_no
 
@@ -480,6 +481,7 @@ class Context:
 
     def _work(self, kind: Kind, name: str, key: Key, work: Work, match: Any, returns: Any, *, blocks: bool | None = None) -> Any:
         convert = None if returns is None else entries.converter_for(returns)
+        work = work._replace(returns_arrays=True) if returns is not None and declares_array(returns) else work
         call = entries.draw(self._state, kind, name, key, (work.arguments, work.keywords), match, work)
         return entries.perform_one(self._state, call, convert, blocks=blocks)
 

@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeVar, overload
 from taskquorum import responses
 from taskquorum.client.plan_schema import plan_schema
 from taskquorum.client.plans import Plan, TaskTypes
+from taskquorum.common import arrays
 from taskquorum.common.control_characters import one_line
 from taskquorum.common.durations import milliseconds
-from taskquorum.common.protocol import END_STATUSES, WhenBusy
+from taskquorum.common.protocol import ARRAYS_LABEL, END_STATUSES, WhenBusy
 
 T = TypeVar("T")
 MaxCost = int | str | Mapping[str, int | str]
@@ -324,6 +325,15 @@ class Task:
 
     def to_wire(self) -> dict[str, Any]:
         """Returns the task as a request body for `POST /tasks/distributed`."""
+        wire = self._request()
+        if type(self.data) in (str, int) or "decompose" in wire or not (packed := arrays.pack(self.data)).arrays:
+            return wire
+        requirements = wire.get("requirements", {})
+        labels = {**requirements.get("labels", {}), ARRAYS_LABEL: "true"}
+        return wire | {"task_data": {arrays.DATA_MEMBER: packed.value}, "requirements": {**requirements, "labels": labels}}
+
+    def _request(self) -> dict[str, Any]:
+        """Returns the request with the data as it is, which a cluster that generates a graph must be able to read."""
         wire: dict[str, Any] = {"task_type": self.task_type}
         if type(self.task_type) is not str:
             _check_task_type(self.task_type)
@@ -393,7 +403,7 @@ class Task:
 def _part(task: object, name: str) -> dict[str, Any]:
     if not isinstance(task, Task):
         raise TypeError(f'{name} takes a Task, got {task!r:.80}. Write Task("TASK_TYPE").')
-    return task.to_wire()
+    return task._request()
 
 
 def _check_task_type(task_type: object) -> None:

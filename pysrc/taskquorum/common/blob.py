@@ -71,9 +71,32 @@ class OffloadedValue(Blob):
         self.holds = holds
 
 
+class OffloadedArray(OffloadedValue):
+    """A reference to a blob that contains the memory of an array (`arrays.py`)."""
+
+    __slots__ = ()
+
+
+class ArrayBytes:
+    """The memory of an array. In JSON, it is a string in base64."""
+
+    __slots__ = ("content",)
+
+    def __init__(self, content: bytes | memoryview) -> None:
+        self.content = content
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ArrayBytes) and other.content == self.content
+
+    def __hash__(self) -> int:
+        return len(self.content)
+
+
 def to_wire(blob: Blob, member: str = MEMBER) -> dict[str, Any]:
     wire: dict[str, Any] = {member: blob.sha256, "bytes": blob.size, "tenant": blob.tenant}
-    if isinstance(blob, OffloadedValue):
+    if isinstance(blob, OffloadedArray):
+        wire["array"] = True
+    elif isinstance(blob, OffloadedValue):
         wire["json"] = True
         if blob.holds:
             wire |= {"member": blob.member, "holds": [to_wire(held, member) for held in blob.holds]}
@@ -103,6 +126,8 @@ def _from_wire(sha256: str, wire: Mapping[str, Any]) -> Blob:
     """Parses a blob reference. Invalid fields other than the hash are ignored, because any program may have written them."""
     size, tenant, member, holds = (wire.get(name) for name in ("bytes", "tenant", "member", "holds"))
     blob = Blob(sha256, size if type(size) is int else None, tenant if isinstance(tenant, str) else None)
+    if wire.get("array") is True:
+        return OffloadedArray(blob)
     if wire.get("json") is not True:
         return blob
     held = tuple(one for one in revived(holds) if isinstance(one, Blob)) if isinstance(holds, list) else ()

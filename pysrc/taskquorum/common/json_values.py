@@ -27,6 +27,7 @@ import inspect
 import json
 import os
 import sys
+from base64 import b64encode
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set, ValuesView
 from datetime import date, time
 from decimal import Decimal
@@ -37,7 +38,7 @@ from typing import Any
 
 import orjson
 
-from taskquorum.common.blob import MEMBER, MEMBER_BYTES, Blob, revived, to_wire
+from taskquorum.common.blob import MEMBER, MEMBER_BYTES, ArrayBytes, Blob, revived, to_wire
 from taskquorum.common.non_finite import has_non_finite, with_non_finite_of
 from taskquorum.common.protocol import JSON_DEPTH_MAX, PAYLOAD_BYTES_MAX
 from taskquorum.errors import TaskquorumError
@@ -356,6 +357,8 @@ class _Encoder:
             raise TypeError("bytes cannot be encoded as JSON. Call decode() on them, encode them as base64, or use upload_blob()")
         if isinstance(value, Blob):
             return to_wire(value)
+        if isinstance(value, ArrayBytes):
+            return b64encode(value.content).decode()
         if isinstance(value, Decimal):
             return str(value)
         if isinstance(value, os.PathLike):

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 import orjson
 
-from taskquorum.common.blob import MEMBER_BYTES, Blob, OffloadedValue, revived
+from taskquorum.common.blob import MEMBER_BYTES, ArrayBytes, Blob, OffloadedArray, OffloadedValue, revived
 from taskquorum.common.json_values import TooLargeError, decode, encode, encode_bounded
 from taskquorum.common.protocol import BODY_BYTES_MAX, OFFLOADED_BYTES_MAX, PAYLOAD_BYTES_MAX
 
@@ -77,6 +77,10 @@ async def load(blobs: BlobAccess, value: Any) -> Any:
         if isinstance(part, OffloadedValue):
             if left <= 0:
                 raise TooLargeError("value", LOADED_BYTES_MAX - left + 1, LOADED_BYTES_MAX)
+            if isinstance(part, OffloadedArray):
+                content = await blobs.read(part, left)
+                left -= len(content)
+                return ArrayBytes(content)
             raw = await blobs.read(part, min(left, OFFLOADED_BYTES_MAX))
             left -= max(len(raw), PAYLOAD_BYTES_MAX)
             if not part.holds:

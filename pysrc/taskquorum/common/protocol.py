@@ -74,7 +74,15 @@ SETTLE_HEADER: Final = "Taskquorum-Settle"
 """With `true`, those writes may settle the task's reads. Its agent must then stop reporting them."""
 WARNINGS_HEADER: Final = "Taskquorum-Warnings"
 """Carries the warnings that a client attaches to the tasks that it submits."""
-SDK_LABELS: Final = {STEPS_LABEL: "true", JOURNAL_LABEL: "true", "taskquorum.maps": "true", STOP_LABEL: str(STOP_MS)}
+ARRAYS_LABEL: Final = "taskquorum.arrays"
+"""The agent label that a task requires if its data has packed arrays, which another agent would take for objects."""
+SDK_LABELS: Final = {
+    STEPS_LABEL: "true",
+    JOURNAL_LABEL: "true",
+    "taskquorum.maps": "true",
+    ARRAYS_LABEL: "true",
+    STOP_LABEL: str(STOP_MS),
+}
 """The labels that the SDK adds to every agent, most important first."""
 MACHINE_VERSION_FLOOR: Final = 14
 """The oldest machine version that nodes and agents of this release work with (`codec::MACHINE_VERSION_FLOOR`)."""

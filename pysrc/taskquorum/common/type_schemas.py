@@ -24,6 +24,7 @@ import orjson
 
 from taskquorum.common import model_libraries
 from taskquorum.common import typed_values as types
+from taskquorum.common.arrays import is_array_type
 from taskquorum.common.blob import Blob
 from taskquorum.common.json_values import NotJsonError, decode, encode
 
@@ -100,6 +101,8 @@ class _Describer:
             return _tuple([self.describe(item, bound) for item in arguments])
         if isinstance(origin, type) and origin in types.ARRAYS:
             return {"type": "array", "items": self.describe(arguments[0] if arguments else Any, bound)}
+        if is_array_type(origin):
+            return {"type": "array"}
         if origin in types.OBJECTS:
             values = self.describe(arguments[1] if arguments else Any, bound)
             return {"type": "object", "additionalProperties": values} if values else {"type": "object"}

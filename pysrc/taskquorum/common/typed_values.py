@@ -26,7 +26,7 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, Self, TypeVar, get_args, get_origin, overload
 from uuid import UUID
 
-from taskquorum.common import model_libraries
+from taskquorum.common import arrays, model_libraries
 from taskquorum.common.blob import Blob, as_blob
 from taskquorum.common.json_values import NotJsonError, decode, encode, text_of
 from taskquorum.common.model_libraries import Mismatch
@@ -95,6 +95,11 @@ def converter(kind: Any, restores: bool = False, trusts_clients: bool = False) -
     return _converter(kind, repr(kind), restores, trusts_clients)
 
 
+def declares_array(kind: Any) -> bool:
+    """Returns whether a part of the type is a NumPy array."""
+    return getattr(converter(kind), "declares_array", False)
+
+
 @functools.lru_cache(maxsize=1_024)
 def _converter(kind: Any, _spelling: str, restores: bool, trusts_clients: bool) -> Converter:
     """Builds and caches a converter.
@@ -102,7 +107,8 @@ def _converter(kind: Any, _spelling: str, restores: bool, trusts_clients: bool) 
     `_spelling` is only part of the cache key. Python treats `A | B` and `B | A` as equal, but their converters try the members in
     a different order.
     """
-    built = _Builder(restores, trusts_clients).build(kind, {})
+    builder = _Builder(restores, trusts_clients)
+    built = builder.build(kind, {})
 
     def run(value: Any, what: str) -> Any:
         try:
@@ -111,6 +117,7 @@ def _converter(kind: Any, _spelling: str, restores: bool, trusts_clients: bool) 
             place = "".join(f"/{str(part).replace('~', '~0').replace('/', '~1')}" for part in mismatch.path)
             raise WrongTypeError(what, place, mismatch.reason) from mismatch.__cause__
 
+    vars(run)["declares_array"] = builder.has_built_array
     return run
 
 
@@ -121,6 +128,7 @@ class _Builder:
         self._restores = restores
         self._trusts_clients = trusts_clients
         self._named: dict[tuple[Any, str], _Convert] = {}
+        self.has_built_array = False
 
     def build(self, kind: Any, bound: Bound) -> _Convert:
         kind = NoneType if kind is None else kind
@@ -146,6 +154,9 @@ class _Builder:
             return _union(arguments, [self.build(member, bound) for member in arguments])
         if origin is Literal:
             return _choice(arguments)
+        if arrays.is_array_type(origin):
+            self.has_built_array = True
+            return _numpy_array(filled(kind, bound))
         if origin is tuple and hasattr(kind, "__args__") and ... not in arguments:
             return _tuple([self.build(item, bound) for item in arguments])
         if isinstance(origin, type) and origin in ARRAYS:
@@ -317,8 +328,21 @@ def _expected(wanted: str, value: Any) -> Mismatch:
     return Mismatch(f"expected {wanted}, got {shown}")
 
 
+def _numpy_array(kind: Any) -> _Convert:
+    def array(value: Any, tried: _Tried) -> Any:
+        if type(value) is not list and not arrays.is_packed(value):
+            raise _expected("an array", value)
+        try:
+            return arrays.as_array(value, kind)
+        except (ValueError, TypeError, OverflowError, KeyError) as error:
+            raise Mismatch(f"expected an array of the declared type, but {text_of(error)}") from error
+
+    return array
+
+
 def _array(make: Callable[[Any], Any], item: _Convert) -> _Convert:
     def array(value: Any, tried: _Tried) -> Any:
+        value = arrays.as_list(value) if arrays.is_packed(value) else value
         if type(value) is not list:
             raise _expected("an array", value)
         items = [_at(at, item, one, tried) for at, one in enumerate(value)]

@@ -29,6 +29,7 @@ from taskquorum.agent.runner.typed_function import with_types
 from taskquorum.agent.runtime.callers import is_async, running_loop
 from taskquorum.agent.runtime.tracebacks import users_frames
 from taskquorum.client.task import Dag
+from taskquorum.common.arrays import data_for
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.task_history import TaskHistory
@@ -166,7 +167,9 @@ class _Run:
         result = None
         error = None
         try:
-            returned = await invoke(attempt.context, self._watched(), as_json(self._history.data, "data"))
+            returned = await invoke(
+                attempt.context, self._watched(), data_for(self._function, as_json(self._history.data, "data"))
+            )
             result = decode((await completed(attempt.state, returned)).result or b"null")
         except KeyboardInterrupt, bdb.BdbQuit:
             raise

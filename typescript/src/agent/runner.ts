@@ -5,10 +5,12 @@ import { shared } from "../copies.ts";
 import { parse, type TaskDefinition } from "../definitions.ts";
 import { ProblemError } from "../errors.ts";
 import { isRecord, type Raw } from "../json.ts";
+import { stateUsers } from "../link.ts";
 import { asRefusal, scope } from "../replay/call.ts";
 import { describe, refusal, TaskFailed } from "../replay/failures.ts";
 import { type Ending, Run } from "../replay/run.ts";
 import type * as wire from "../wire.ts";
+import { withArraysUnpacked } from "./arrays.ts";
 import type { Attempt } from "./attempt.ts";
 import { Context } from "./context.ts";
 import { encodeResult } from "./result.ts";
@@ -164,6 +166,11 @@ async function loadValues(attempt: Attempt, line: string): Promise<void> {
   attempt.assignment.inputs = Object.fromEntries(inputs);
 }
 
+stateUsers.push(() => {
+  const attempt = scope.getStore()?.run.attempt;
+  return attempt?.assignment.may_be_reused ? attempt.held.task_id : undefined;
+});
+
 function readInput(attempt: Attempt, taskId: string): Promise<unknown> {
   if (attempt.channel.hasResultParts) return wholeResult(attempt, taskId);
   // The header permits a token that is limited to certain task types to read this result.
@@ -178,7 +185,7 @@ async function invoke(attempt: Attempt, { definition, work }: Handler, version: 
   };
   // Give the function a copy of the task's data. The function may change it, and must get the original again after `ctx.restart`.
   const { task_data, has_steps } = attempt.assignment;
-  const data = await parse(definition.data, copyOf(task_data), invalid);
+  const data = await parse(definition.data, withArraysUnpacked(copyOf(task_data)), invalid);
   const [changes, lost] = [new SessionChanges(), new AbortController()];
   const run = new Run(attempt, (own) => inTrace(own, () => work(new Context(own, changes, lost.signal, version), data)));
   run.cancellation.signal.addEventListener("abort", () => lost.abort(run.cancellation.signal.reason));

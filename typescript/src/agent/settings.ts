@@ -90,6 +90,7 @@ export function settle(options: AgentOptions): [Connection, Settings] {
     ...given,
     "taskquorum.steps": "true",
     "taskquorum.maps": "true",
+    "taskquorum.arrays": "true",
     "taskquorum.stop_ms": String(STOP_MS),
     [JOURNAL_LABEL]: "typescript",
     // Replace `|` and `!`, which mean "or" and "not" when a task requires a label.

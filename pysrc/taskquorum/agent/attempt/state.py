@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from taskquorum.agent.replay.call import DurableCall
     from taskquorum.client.locks import Lock
     from taskquorum.client.task import Submitted
+    from taskquorum.common.arrays import Packed
     from taskquorum.common.output import Event
 
 T = TypeVar("T")
@@ -151,6 +152,8 @@ class AttemptState:
     """True if the task function has awaited its own I/O or timer since it last received the outcome of a step or wait."""
     session_changes: SessionChanges | None = None
     quality: float | None = None
+    packed_result: Packed | None = None
+    """The result of a function whose return type declares an array."""
     """The function's rating of its result. It outlasts an attempt if the function is kept in memory."""
 
     lock = _OnFirstUse(threading.Lock)

@@ -141,6 +141,8 @@ class Work(NamedTuple):
     """True if the work is the body of a `ctx.open_step` block. Such work cannot be retried or interrupted."""
     only_reads: bool = False
     """True for the SDK's own reads from the cluster. They are harmless in a revoked attempt, whose record is rejected."""
+    returns_arrays: bool = False
+    """True if `returns=` declares a NumPy array, so that the result's arrays are recorded as bytes."""
 
 
 class CallCounts:

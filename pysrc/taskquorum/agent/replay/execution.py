@@ -46,6 +46,7 @@ from taskquorum.agent.replay.watching import Watching
 from taskquorum.agent.runtime.callers import Caller, ThreadCaller, is_async, spawn
 from taskquorum.agent.step_errors import error_keys, failures, provider_errors, unknown_outcomes
 from taskquorum.agent.step_inputs.request_digests import is_bookkeeping
+from taskquorum.common import arrays
 from taskquorum.common.json_values import decode
 from taskquorum.common.protocol import STEPS_MAX
 
@@ -218,7 +219,7 @@ class Execution:
                     value = await (self._call_with_room(call, work, round_) if needs_room else self._call(call, work))
                 else:
                     self._note_recovery(call, work)
-                result = values.encode_result(value)
+                result = values.encode_result(arrays.pack(value).value if work.returns_arrays else value)
                 call.returned = value
             except LeaseLost, Cancelled:
                 self._abandon(call, work, round_)

@@ -28,6 +28,7 @@ from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.agent.runner.outcome import ended_by
 from taskquorum.agent.runtime.callers import DeferredCall, EngineFuture, is_async, run_in_thread
 from taskquorum.agent.step_errors import provider_errors
+from taskquorum.common.arrays import data_for
 from taskquorum.common.json_values import text_of
 
 STALE_MAX: Final = 200
@@ -57,6 +58,7 @@ async def invoke(context: Context, function: Callable[..., Any], data: Any, is_c
         try:
             if state.assignment.get("has_steps"):
                 await state.ensure_replay().load()
+            data = data_for(function, data)
             if is_coroutine is None:
                 is_coroutine = is_async(function)
             result = function(context, data) if is_coroutine else await _call_in_thread(context, function, data)

@@ -24,6 +24,8 @@ async def completed(state: AttemptState, result: Any) -> Ended:
         NotJsonError: The result contains a value that cannot be stored as JSON, such as NaN or infinity.
         TooLargeError: The result is too large. A returned `Dag` cannot be offloaded to a blob, because the cluster must read it.
     """
+    if (packed := state.packed_result) is not None:
+        await persist(state.hold, lambda: packed.upload_large(state.blobs))
     value, bytes_max = (result.to_wire(), PAYLOAD_BYTES_MAX) if isinstance(result, Dag) else (result, OFFLOADED_BYTES_MAX)
     raw = encode_bounded(value, "result", bytes_max)
     if loss := value_losses.of_json(value, raw, "the result"):

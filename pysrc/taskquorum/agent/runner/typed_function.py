@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Any
 from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.agent.runtime.callers import is_async
 from taskquorum.client.task import Dag
-from taskquorum.common.typed_values import Converter, WrongTypeError, converter
+from taskquorum.common import arrays
+from taskquorum.common.typed_values import Converter, WrongTypeError, converter, declares_array
 from taskquorum.common.wrapped_floats import round_trip
 
 if TYPE_CHECKING:
@@ -37,7 +38,9 @@ class TypedFunction:
     def __init__(self, function: Callable[..., Any]) -> None:
         self.untyped_function = function
         self._data = converter(data_type(function))
+        self.takes_arrays = declares_array(data_type(function))
         self.returns = return_type(function)
+        self._returns_arrays = self.returns is not Any and declares_array(self.returns)
         self._result = None if self.returns is Any else converter(self.returns)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -45,16 +48,21 @@ class TypedFunction:
 
     def __call__(self, context: Context, data: Any) -> Any:
         result = self.untyped_function(context, _converted(self._data, data, "data"))
-        return self._checked_later(result) if inspect.isawaitable(result) else self._checked(result)
+        return self._checked_later(context, result) if inspect.isawaitable(result) else self._checked(context, result)
 
-    async def _checked_later(self, result: Awaitable[Any]) -> Any:
-        return self._checked(await result)
+    async def _checked_later(self, context: Context, result: Awaitable[Any]) -> Any:
+        return self._checked(context, await result)
 
-    def _checked(self, result: Any) -> Any:
+    def _checked(self, context: Context, result: Any) -> Any:
         """Validates the result's JSON form, which is what clients receive. A dataclass does not validate its own fields."""
-        if self._result is not None and not isinstance(result, Dag):
-            _converted(self._result, round_trip(result, "result"), "result")
-        return result
+        if self._result is None or isinstance(result, Dag):
+            return result
+        checked = arrays.pack(result, is_hollow=True).value if self._returns_arrays else result
+        _converted(self._result, round_trip(checked, "result"), "result")
+        if not self._returns_arrays:
+            return result
+        packed = context._state.packed_result = arrays.pack(result)
+        return packed.value
 
 
 class _AsyncTypedFunction(TypedFunction):

@@ -10,8 +10,10 @@ from taskquorum.agent.replay.call import DurableCall, Outcome
 from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.steps import entries
 from taskquorum.client.task import Dag, Task
+from taskquorum.common.arrays import has_packed_arrays
 from taskquorum.common.json_values import decode
 from taskquorum.common.protocol import STEPS_MAX
+from taskquorum.common.wrapped_floats import encode_wrapped
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
@@ -26,14 +28,20 @@ def draw(state: AttemptState, child: Task | Dag, text: bytes, key: object, match
     """`text` is the child's request as JSON. The call gets a copy, which later changes to the caller's data do not affect."""
     wire = decode(text)
     if isinstance(child, Task):
-        given = child.task_type, wire.get("task_data")
+        given = child.task_type, _identifying(child, wire).get("task_data")
         call = entries.draw(state, "child", child.name or child.task_type, key, given, match, None, (child.task_type, child.data))
         call.request = {"task": wire}
     else:
-        members = [[member.get(field) for field in _IDENTIFYING] for member in wire["tasks"]]
+        requests = map(_identifying, child.tasks, wire["tasks"], strict=False)
+        members = [[request.get(field) for field in _IDENTIFYING] for request in requests]
         call = entries.draw(state, "child", GRAPH_NAME, key, (members, wire.get("join"), "faults" in wire), match)
         call.request = {"graph": wire}
     return call
+
+
+def _identifying(task: Task, wire: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Recorded calls identify an array by its items."""
+    return {**wire, "task_data": decode(encode_wrapped(task.data, "task"))} if has_packed_arrays(wire.get("task_data")) else wire
 
 
 async def outcomes(state: AttemptState, calls: list[DurableCall], plans: Mapping[DurableCall, PlanReuse]) -> list[Outcome]:
