@@ -284,6 +284,21 @@ def test_a_long_text_is_drawn_whole_in_short_blocks(node: Node, client: Client, 
     assert page.page.get_by_role("dialog").locator("textarea[name=result]").input_value() == text
 
 
+def test_a_job_shows_its_hits_and_what_they_saved(node: Node, client: Client, page: Watched) -> None:
+    def item(ctx: Context, number: int) -> None:
+        ctx.add_cost(tokens=100)
+
+    def job(ctx: Context, count: int) -> None:
+        ctx.gather(Task("item", number, name=f"item {number}", reuse="v1") for number in range(count))
+
+    with serving(node, item, job):
+        second = [client.submit(Task("job", count), wait=True) for count in (1, 2)][1]
+    page.open()
+    page.page.get_by_role("link", name=second.id[-8:]).click()
+    shows(page, ("  item 0", "reused", ""), ("  item 1", "completed", "100"))
+    until(lambda: fact(page.page, "Saved") == "100 tokens", "the page shows what was saved")
+
+
 # ---- retry and fork ------------------------------------------------------------------------------
 
 

@@ -100,3 +100,11 @@ async def test_a_question_is_posted_with_a_link_to_the_inbox(shared: Cluster) ->
             while "Refund" not in (text := await posted.get()):
                 pass
     assert text == "Refund &lt;!channel&gt;?\nhttp://127.0.0.1:8080/ui/#/inbox"
+
+
+@pytest.mark.slow
+def test_the_library_desk_embeds_only_the_edited_documents_again(shared: Cluster) -> None:
+    first, second = (printed(start("library_desk.py", shared.servers, "--edit", count)).splitlines() for count in (0, 10))
+    assert first[0] == second[0]
+    assert "See heapq.heappop," in first[0]
+    assert [line.split()[0] for line in (*first[1:], *second[1:])] == ["2,001", "0", "10", "1,991"]

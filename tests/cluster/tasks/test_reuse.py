@@ -379,7 +379,10 @@ async def test_a_hit_does_not_keep_a_result_beyond_the_retention_of_its_source()
     with Cluster(1) as cluster:
         async with fleet_of(cluster, work.function) as fleet:
             source, hit = [await fleet.run("work", reuse="v1") for _ in range(2)]
-            assert cluster.leader().call("PUT", "/settings", {"retention": {"tasks_max": 1}}).status < 300
+            assert (
+                cluster.leader().call("PUT", "/settings", {"retention": {"tasks_max": 1, "tasks_bytes_max": 1 << 20}}).status
+                < 300
+            )
             await until(is_deleted)
             assert (hit.result, await fleet.client.result(hit.id), (await fleet.run("work", reuse="v1")).result) == (1, 1, 2)
         metrics = cluster.leader().call("GET", "/metrics", base="").raw.decode()

@@ -5,7 +5,7 @@ import { between, duration, exactly, moment, rounded, short } from "./format.js"
 import { now } from "./live.js";
 
 const TONES = {
-  good: ["healthy", "up", "completed", "leader", "agrees"],
+  good: ["healthy", "up", "completed", "reused", "leader", "agrees"],
   busy: ["running", "assigned", "voter", "observer"],
   wait: ["ready", "waiting", "blocked", "delayed", "draining", "drained", "cancelling", "lagging", "suspect", "cordoned", "input_required", "open"],
   bad: ["failed", "parked", "down", "damaged", "lost", "differs", "critical"],
@@ -25,8 +25,11 @@ export const state = (name, tone = toneOf(name)) => h("span.state", { class: ton
 export const asksPerson = (wait) => Boolean(wait.prompt) || !wait.signal;
 
 /** A task's status in words. The API's `input_required` covers both questions and signals. */
-export const statusName = (task) =>
-  task.awaits_signal || (task.waits_for && !asksPerson(task.waits_for)) ? "awaiting signal" : task.status;
+export function statusName(task) {
+  if (task.reused_from) return "reused";
+  if (task.awaits_equal) return "awaiting equal task";
+  return task.awaits_signal || (task.waits_for && !asksPerson(task.waits_for)) ? "awaiting signal" : task.status;
+}
 
 export const taskState = (task) => state(statusName(task));
 

@@ -40,6 +40,7 @@ const WAITS = new Map([
   ["held_back budget", activity("budget")],
   ["held_back quota", activity("other", "Waiting for a quota")],
   ["held_back negotiation", activity("agent", "Waiting for bids")],
+  ["held_back reuse", activity("other", "Waiting for an equal task")],
   ["held_back isolation", activity("agent")],
   ["delayed", activity("retry")],
   ["delayed sleep", activity("other", "Sleeping")],

@@ -4,6 +4,7 @@
 import { h } from "../dom.js";
 import { duration, exactly, NONE, number, percent, plural, rounded } from "../format.js";
 import { now } from "../live.js";
+import { statusName } from "../parts.js";
 import { redraw, reload } from "../route.js";
 import { axisOf, FOLDS_SHOWN_MAX, placeOn } from "./axis.js";
 import { drawLegend } from "./legend.js";
@@ -141,6 +142,7 @@ function nameOf(run, row) {
  */
 function agentOf({ label, task, periods }) {
   if (label !== null) return h("span.run-agent", null);
+  if (task.reused_from || task.awaits_equal) return h("span.run-agent.muted", null, statusName(task));
   if (isGraph(task)) {
     const count = `${number(task.join.completed)} of ${number(task.join.children)}`;
     const progress = task.status === "waiting" && task.progress > 0 ? `, progress ${percent(task.progress)}` : "";
