@@ -38,7 +38,7 @@ from taskquorum.agent.runtime.interpreter import callers_collections, discards_r
 from taskquorum.agent.runtime.memory_waits import resume_time_us
 from taskquorum.agent.step_inputs import recorded_inputs
 from taskquorum.agent.step_inputs.request_digests import bookkeeping
-from taskquorum.agent.steps import children, entries, key_reads, key_writes, map_results, maps, task_types
+from taskquorum.agent.steps import children, entries, key_reads, key_writes, map_results, maps, recorded_maps, task_types
 from taskquorum.agent.steps.map_list import MapList
 from taskquorum.agent.steps.open_step import OpenStep
 from taskquorum.agent.steps.plan_reuse import PlanReuse
@@ -807,7 +807,11 @@ class Context:
         rest = itertools.chain.from_iterable(given if isinstance(given, Iterable) else (given,) for given in tasks)
         awaited = list(itertools.islice(rest, STEPS_MAX + 1))
         is_map = len(awaited) >= maps.ITEMS_MIN and all(isinstance(task, Task) for task in awaited)
-        items = MapList(children.only_tasks(itertools.chain(awaited, rest)), self._warn_of_lost_data) if is_map else None
+        items = (
+            MapList(children.only_tasks(itertools.chain(awaited, rest)), self._warn_of_lost_data)
+            if is_map
+            else recorded_maps.shrunk_list(self._state, awaited, key, self._warn_of_lost_data)
+        )
         count = len(awaited if items is None else items)
         is_one_kind = not isinstance(returns, list | tuple)
         kinds = [returns] * count if is_one_kind else list(returns)

@@ -35,7 +35,7 @@ REASONS: dict[str, str] = {
     ),
     "cleanup_has_run": (
         "the task cannot be resumed, because the step {0!r} ran after its cancellation and may have undone earlier ones. Run "
-        "`taskquorum retry ID --from-step N` with the first step that was undone, or else with that step."
+        "`taskquorum retry {1} --from-step N` with the first step that was undone, or else with that step."
     ),
     "fork_needs_step": (
         "from_step is missing. Give the number of a step, as `taskquorum steps ID` shows it. Only a task with reuse that has "

@@ -219,3 +219,52 @@ async def test_map_reduce_generates_a_graph_within_its_limits(shared, size, limi
         job = Task("survey").map_reduce(["x" * size] * 2_000, map=mapper, reduce=fleet.task("add"), limits=limits)
         submitted = await fleet.client.link.call("POST", "/tasks/distributed", json=job.to_wire())
         assert (await finished(fleet, submitted.body["id"])).result == {"reduce": 2_000}
+
+
+@pytest.mark.parametrize("has_effects", [False, True])
+@pytest.mark.parametrize("shape", ["child", "long list", "graph"])
+async def test_a_retried_job_does_not_continue_a_task_that_has_cleaned_up(shared, shape, has_effects):
+    events = []
+
+    async def book(ctx, number):
+        if number:
+            return
+        record = ctx.effect if has_effects else ctx.step
+        await record("reserve", events.append, "reserve")
+        try:
+            events.append("use")
+            await asyncio.sleep(0 if "release" in events else 60)
+        finally:
+            await record("release", events.append, "release")
+
+    async def job(ctx, count):
+        await ctx.gather(sibling(ctx, "book", number) for number in range(count))
+
+    async def is_in_use():
+        return "use" in events
+
+    async def has_stopped():
+        return not (await fleet.client.list(parent=task.id, status="cancelling")).items
+
+    async with fleet_of(shared, book, job, slots=32) as fleet:
+        work = Dag([fleet.task("book", 0)]) if shape == "graph" else fleet.task("job", 1 if shape == "child" else 1_001)
+        task = await fleet.client.submit(work)
+        await until(is_in_use)
+        await fleet.client.cancel(task.id)
+        await finished(fleet, task.id)
+        await until(has_stopped)
+        if shape == "graph" and has_effects:
+            with pytest.raises(ConflictError, match="'release' ran after its cancellation"):
+                await fleet.client.retry(task.id)
+        elif has_effects:
+            await fleet.client.retry(task.id)
+            await until(lambda: has_question(fleet, task.id))
+            await fleet.client.cancel(task.id, kill=True)
+        else:
+            await fleet.client.retry(task.id)
+            assert (await finished(fleet, task.id)).succeeded
+    assert events == ["reserve", "use", "release"] * (1 if has_effects else 2)
+
+
+async def has_question(fleet, parent):
+    return bool((await fleet.client.list(parent=parent, status="input_required")).items)

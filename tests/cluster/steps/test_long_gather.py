@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -128,6 +129,73 @@ async def test_new_data_runs_only_the_new_items(shared):
     assert (state.result, len(items.runs), items.repeated()) == ([2 * (COUNT + 19), 40], COUNT + 20, [])
 
 
+async def test_a_list_that_becomes_short_keeps_its_finished_items(shared):
+    items = Items(broken=[COUNT - 1])
+
+    async def job(ctx, count):
+        before = await ctx.gather(items_of(ctx, [-1]))
+        results = await ctx.gather(items_of(ctx, range(count)))
+        await ctx.sleep(1.05)
+        return [*before, sum(results), *await ctx.gather(items_of(ctx, [-2]))]
+
+    async with fleet_of(shared, job, items.function, slots=32) as fleet:
+        state = await fleet.run("job", COUNT)
+        await fleet.client.retry(state.id, data=900)
+        state = await finished(fleet, state.id)
+    assert (state.result, state.warnings, items.repeated()) == ([-2, 900 * 899, -4], [], [])
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ([(0, 1_010)], [(0, 990)]),
+        ([(0, 990), (5_000, 1_100)], [(0, 1_010), (5_000, 1_100)]),
+        ([(0, 990)], [(0, 1_010), (5_000, 1_100)]),
+        ([(0, 1_050), (5_000, 1_100)], [(5_000, 1_110)]),
+        ([(5_000, 1_100)], [(0, 10), (5_000, 1_100)]),
+    ],
+    ids=["shrunk", "grown before a long one", "grown and followed", "first dropped", "short one inserted"],
+)
+async def test_each_changed_list_keeps_its_own_children(shared, before, after):
+    items = Items()
+    crashes = [ConnectionError()]
+
+    async def job(ctx, lists):
+        results = [await ctx.gather(items_of(ctx, range(first, first + count))) for first, count in lists]
+        if list(map(tuple, lists)) == before:
+            raise TaskFailed("wrong_lists", retryable=False)
+        if crashes:
+            raise crashes.pop()
+        return results
+
+    async with fleet_of(shared, job, items.function, slots=32) as fleet:
+        state = await fleet.run("job", before)
+        await fleet.client.retry(state.id, data=after)
+        state = await finished(fleet, state.id)
+    assert (state.error, state.warnings, items.repeated()) == (None, [], [])
+    assert state.result == [list(range(2 * first, 2 * (first + count), 2)) for first, count in after]
+
+
+@pytest.mark.parametrize("in_threads", [False, True])
+async def test_lists_that_come_in_another_order_get_their_own_results(shared, in_threads):
+    items = Items()
+    crashes = [ConnectionError()]
+
+    def job(ctx, data):
+        def gather(first):
+            return first, ctx.gather(items_of(ctx, range(first, first + COUNT)))[0]
+
+        with ThreadPoolExecutor(1) as pool:
+            results = sorted((pool.map if in_threads else map)(gather, [0, 5_000] if crashes else [5_000, 0]))
+        if crashes:
+            raise crashes.pop()
+        return results
+
+    async with fleet_of(shared, job, items.function, slots=32) as fleet:
+        state = await fleet.run("job")
+    assert (state.result, items.repeated()) == ([[0, 0], [5_000, 10_000]], [])
+
+
 async def test_a_list_that_differs_in_every_run_is_paid_once(shared):
     items = Items()
     starts = iter(range(0, 100 * COUNT, COUNT))
@@ -228,6 +296,49 @@ async def test_a_cancelled_map_resumes_and_a_fork_shares_its_results(shared):
         state = await finished(fleet, task.id)
         fork = await fleet.client.fork(task.id, from_step=(await fleet.client.steps(task.id))[-1]["number"])
         assert (state.result, (await finished(fleet, fork["id"])).result, items.repeated()) == (*[COUNT * (COUNT - 1)] * 2, [])
+
+
+async def test_a_fork_keeps_the_child_that_it_ran_for_an_unfinished_one(shared):
+    items = Items()
+    is_open = asyncio.Event()
+    starts = []
+
+    async def slow(ctx, data):
+        starts.append(ctx.task_id)
+        if len(starts) > 1:
+            return "of the fork"
+        await is_open.wait()
+        return "of the original"
+
+    async def job(ctx, data):
+        async def beside():
+            await ctx.wait_for_signal("go")
+            await ctx.step("beside", int)
+
+        results, _ = await asyncio.gather(ctx.gather(sibling(ctx, "slow"), items_of(ctx, range(COUNT))), beside())
+        await ctx.ask("end?")
+        return results[0]
+
+    async def has_started():
+        return bool(starts) and len(items.runs) == COUNT
+
+    async def has_step_beside():
+        return any(step["name"] == "beside" for step in await fleet.client.steps(task.id))
+
+    async def asks(task_id):
+        return (await fleet.client.get(task_id)).status == "input_required"
+
+    async with fleet_of(shared, job, slow, items.function, slots=32) as fleet:
+        task = await fleet.client.submit(fleet.task("job"))
+        await until(has_started)
+        await fleet.client.signal("go", task_id=task.id)
+        await until(has_step_beside)
+        fork = await fleet.client.fork(task.id, from_step=(await fleet.client.steps(task.id))[-1]["number"])
+        await until(lambda: asks(fork["id"]))
+        is_open.set()
+        await until(lambda: asks(task.id))
+        await fleet.client.give_input(fork["id"], True)
+        assert (await finished(fleet, fork["id"])).result == "of the fork"
 
 
 async def test_large_data_and_results_arrive_whole(shared):

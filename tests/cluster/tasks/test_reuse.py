@@ -203,6 +203,24 @@ async def test_nobody_waits_for_a_task_that_waits_for_money(shared):
         assert (await fleet.client.get(ids[0]))["reused_from"] == ids[1]
 
 
+async def test_equal_tasks_that_have_all_waited_for_one_budget_pay_once(shared):
+    work = Work()
+
+    async def paid(ctx, data):
+        return await ctx.step("work", lambda: work.function(ctx, data), estimate={"tokens": 5})
+
+    async def all_wait():
+        explained = [await fleet.client.explain(task_id) for task_id in ids]
+        return all("waits for budget" in one["why"] for one in explained)
+
+    async with fleet_of(shared, paid) as fleet:
+        await fleet.client.put_budget(fleet.prefix, {"tokens": 1}, when_exhausted="ask")
+        ids = await submit_equal(fleet, 3, "paid", budget=fleet.prefix)
+        await until(all_wait)
+        await fleet.client.put_budget(fleet.prefix, {"tokens": 100}, when_exhausted="ask")
+        assert (await results_of(fleet, ids), len(work.runs)) == ([1, 1, 1], 1)
+
+
 async def test_an_urgent_task_overtakes_an_equal_one_in_the_queue(shared):
     work = Work(is_open=False)
     async with fleet_of(shared, work.function, slots=1) as fleet:

@@ -37,6 +37,7 @@ from taskquorum.common.offloading import BlobAccess
 
 if TYPE_CHECKING:
     from taskquorum.agent.replay.call import DurableCall
+    from taskquorum.agent.replay.history import Entry
     from taskquorum.client.locks import Lock
     from taskquorum.client.task import Submitted
     from taskquorum.common.arrays import Packed
@@ -152,9 +153,11 @@ class AttemptState:
     """True if the task function has awaited its own I/O or timer since it last received the outcome of a step or wait."""
     session_changes: SessionChanges | None = None
     quality: float | None = None
+    """The function's rating of its result. It outlasts an attempt if the function is kept in memory."""
+    recorded_maps: list[Entry] | None = None
+    """The entries of long `ctx.gather` calls that the journal had at this attempt's first `ctx.gather`."""
     packed_result: Packed | None = None
     """The result of a function whose return type declares an array."""
-    """The function's rating of its result. It outlasts an attempt if the function is kept in memory."""
 
     lock = _OnFirstUse(threading.Lock)
     unawaited: _OnFirstUse[dict[DurableCall, int]] = _OnFirstUse(dict)

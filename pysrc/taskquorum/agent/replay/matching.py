@@ -387,6 +387,8 @@ class Matcher:
             is_loop = call.is_in_loop or self.spans_checkpoints(call.group)
             if is_loop or call.shape is None or call.shape != entry.notes.get("shape"):
                 return None
+        if entry.map_size:
+            return Match(entry)  # The map compares the lists itself, and keeps the children that they share.
         if call.kind != "effect" and (call.has_match or self._has_other_data(entry)):
             return None
         # An effect has refused its arguments, and an operator has since changed what they came from.

@@ -90,6 +90,7 @@ class Notes(TypedDict, total=False):
     lost: str  # The parts of an error that could not be stored.
     reuses: bool  # The graph is a plan whose completed tasks were left out (steps/plan_reuse.py).
     items: str  # A digest of the items of a map (steps/maps.py).
+    sample: str  # Identifies some of those items.
     keys: dict[str, int]  # The keys that the step has read or written (attempt/key_turns.py).
     job: list[Any]  # The key of a provider's background job, and what has been charged for it.
     # The cost that the SDK charged to this step. It is not charged again if the step's caller reports it with `ctx.add_cost`.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from array import array
+from base64 import b64decode, b64encode
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -21,6 +22,8 @@ from taskquorum.common.protocol import BATCH_ITEMS_MAX, MAP_ITEMS_MAX
 from taskquorum.common.value_losses import has_aware_time
 
 MARK_BYTES: Final = 16
+SAMPLE_ITEMS: Final = 32
+SAMPLE_BYTES: Final = 6
 PAGE_BYTES_MAX: Final = 512 << 10
 """A page stays below the usual limit of a proxy, unless a single item is larger."""
 
@@ -56,8 +59,22 @@ class MapList:
         """Identifies the items, whatever their order."""
         return f"{self._sum % (1 << 64):x}"
 
+    @property
+    def sample(self) -> str:
+        """The beginnings of evenly spaced marks, by which a later list is recognised as a changed version of this one."""
+        positions = ((2 * part + 1) * len(self) // (2 * SAMPLE_ITEMS) for part in range(SAMPLE_ITEMS))
+        return b64encode(b"".join(self.marks(at, at + 1)[:SAMPLE_BYTES] for at in positions)).decode()
+
+    def has_any_of(self, sample: str) -> bool:
+        return any(bytes(mark) in self._marks for mark in itertools.batched(b64decode(sample), SAMPLE_BYTES, strict=True))
+
     async def add_marks(self) -> None:
-        """Marks each item by its name, its type and its data, and counts equal ones. The event loop runs meanwhile."""
+        """Marks the items, unless that has been done. The event loop runs meanwhile."""
+        for _ in () if self._marks else self.mark_pages():
+            await asyncio.sleep(0)
+
+    def mark_pages(self) -> Iterator[None]:
+        """Marks each item by its name, its type and its data, and counts equal ones. Yields after each page."""
         seen: set[bytes] = set()
         repeats = Counter[bytes]()
         for first, end in self.pages():
@@ -72,7 +89,7 @@ class MapList:
                     seen.add(mark)
                 self._marks += mark
                 self._sum += int.from_bytes(mark)
-            await asyncio.sleep(0)
+            yield
 
     def json(self, first: int, end: int) -> bytes:
         """Returns an array with the requests from the position `first` to just before `end`."""

@@ -1,7 +1,7 @@
 """Runs a long `ctx.gather` as a *map*: one journal entry, whose children the cluster creates in windows.
 
 The entry notes a digest of its list. If a replay has another list, a further entry *continues* the map, and only the new items
-run. The results stay with the children (map_results.py).
+run (recorded_maps.py). The results stay with the children (map_results.py).
 """
 
 from __future__ import annotations
@@ -16,22 +16,21 @@ import orjson
 from taskquorum.agent.exceptions import TaskFailed
 from taskquorum.agent.replay.call import DurableCall, Outcome, new_call
 from taskquorum.agent.replay.history import Entry, StepId
-from taskquorum.agent.replay.ledger import Phase
 from taskquorum.agent.runtime.callers import running_loop
 from taskquorum.agent.runtime.persistence import persist
-from taskquorum.agent.steps import entries, key_reads, map_results
+from taskquorum.agent.steps import entries, key_reads, map_results, recorded_maps
 from taskquorum.agent.steps.map_list import MapList
 from taskquorum.agent.steps.map_results import Results
+from taskquorum.agent.steps.recorded_maps import NAME
 from taskquorum.common.json_values import decode
 from taskquorum.common.offloading import offload_tasks
-from taskquorum.common.protocol import PAYLOAD_BYTES_MAX, SAFE_DEFAULTS_VERSION, STEPS_MAX
+from taskquorum.common.protocol import PAYLOAD_BYTES_MAX, SAFE_DEFAULTS_VERSION
 
 if TYPE_CHECKING:
     from taskquorum.agent.attempt.state import AttemptState
 
-NAME: Final = "ctx.gather"
 ITEMS_MIN: Final = 1_001
-"""A shorter list has an entry for each child."""
+"""A shorter list has an entry for each child, unless it was longer in an earlier run."""
 
 
 class Map:
@@ -58,44 +57,47 @@ class Map:
         state = self._state
         if not (yield entries.perform(state, [], self._prepare, _same)):
             return (yield one_by_one())
+        recorded = recorded_maps.with_items(state, self._list, self._key)
+        if recorded_maps.has_own_entries(state, self._list, recorded):
+            return (yield one_by_one())
         key_reads.record_before_children(state)
-        first = call = self._draw(self._key, None)
+        fingerprint = self._list.digest if recorded is None else recorded.notes.get("fingerprint")
+        first = call = self._draw(self._key, fingerprint, None)
         rounds = 0
         while True:
             rounds += 1
-            next_key = f"{self._key}#{first.position}+{rounds}"
-            next_id = StepId(NAME, new_call("child", NAME, next_key, state.step).key, 0)
-            found = yield entries.perform(state, [call], functools.partial(self._results, call, next_id, rounds), _same)
+            found = yield entries.perform(state, [call], functools.partial(self._results, first, call, rounds), _same)
             if isinstance(found, Outcome):
                 return entries.value_of(found, None)
             if found is not None:
                 return finish(found)
-            call = self._draw(next_key, first.id)
+            call = self._draw(self._key_after(first, rounds), first.fingerprint, first.id)
+
+    def _key_after(self, first: DurableCall, rounds: int) -> str:
+        """Returns the key of the entry that continues a map with `rounds` entries."""
+        assert first.id is not None
+        return f"{self._key}#{first.id.n}+{rounds}"
 
     async def _prepare(self) -> bool:
         """Marks the items. Returns False instead if the call must have an entry for each child."""
         state = self._state
-        replay = state.ensure_replay()
-        if replay.ledger.phase is Phase.LOADING:
-            await replay.load()
-        recorded = [entry for entry in replay.ledger.matcher.unclaimed.values() if entry.kind == "child" or entry.is_legacy]
-        has_map = any(entry.id.name == NAME for entry in recorded)
+        has_map = bool(recorded_maps.unclaimed(state))
         if has_map and not state.has_maps:
             reason = "the results of a ctx.gather with more than 1,000 children are not part of the task's history"
             raise TaskFailed("history_incomplete", f"{reason}. Test the replay with a shorter list.", retryable=False)
-        name = self._list.name_of(0)
-        has_own_entries = len(self._list) <= STEPS_MAX and any(entry.id.name == name for entry in recorded)
         is_supported = state.has_maps and state.requests.machine_version >= SAFE_DEFAULTS_VERSION
-        if not has_map and (has_own_entries or not is_supported):
+        if not (has_map or is_supported):
             return False
+        replay = state.ensure_replay()
         with replay.holding_outcomes():
             await replay.execution.spawn(self._list.add_marks())
         return True
 
-    def _draw(self, key: Any, continues: StepId | None) -> DurableCall:
+    def _draw(self, key: Any, fingerprint: str | None, continues: StepId | None) -> DurableCall:
         call = entries.draw(self._state, "child", NAME, key, None, None, is_constant=True)
+        call.fingerprint = fingerprint
         call.cancels_child = self._cancels_children
-        call.extra_notes |= {"items": self._list.digest, "version": self._state.version}
+        call.extra_notes |= {"items": self._list.digest, "sample": self._list.sample, "version": self._state.version}
         call.request = {"pages": functools.partial(self._pages, continues)}
         return call
 
@@ -110,7 +112,7 @@ class Map:
                 )
             yield {**fields, **page, "first": first, "marks": b64encode(self._list.marks(first, end)).decode()}
 
-    async def _results(self, call: DurableCall, next_id: StepId, rounds: int) -> Results | Outcome | None:
+    async def _results(self, first: DurableCall, call: DurableCall, rounds: int) -> Results | Outcome | None:
         """Waits for an entry. Returns its outcome if the call was refused, and None if another entry must continue it."""
         replay = self._state.ensure_replay()
         [outcome] = await entries.outcomes(self._state, [call])
@@ -118,7 +120,8 @@ class Map:
         entry = replay.history.entries.get(call.id) if call.id else None
         if outcome.exception is not None or entry is None or not entry.map_size:
             return outcome
-        if next_id in replay.history.entries:
+        next_call = new_call("child", NAME, self._key_after(first, rounds), call.outer)
+        if StepId(NAME, next_call.key, 0) in replay.history.entries:
             return None
         if entry.notes.get("items") != self._list.digest:
             self._check_change(entry, rounds)
@@ -128,10 +131,8 @@ class Map:
     def _check_change(self, entry: Entry, rounds: int) -> None:
         """Refuses a list that seems to differ in every run, because each replay would pay for it again."""
         replay = self._state.ensure_replay()
-        has_new_data = entry.notes.get("data_version", 0) != replay.history.data_version
-        has_new_version = entry.notes.get("version", "") != self._state.version
         has_new_length = entry.map_size != len(self._list) and rounds == 1
-        if not (has_new_data or has_new_version or has_new_length):
+        if not (recorded_maps.is_outdated(self._state, entry) or has_new_length):
             replay.refuse(
                 "step_changed",
                 "the children of ctx.gather differ from the recorded ones, although the task has the same data and version. "

@@ -47,7 +47,7 @@ class Recorded(NamedTuple):
     def check_retry(self, has_step: bool) -> None:
         """Raises ConflictError if the task's status or its cleanup does not allow a retry."""
         if not has_step and (cleanup_step := self.without_step.cleanup_step) is not None:
-            raise ConflictError(rejection_text.of_reason("cleanup_has_run", (cleanup_step,)), code="wrong_state")
+            raise ConflictError(rejection_text.of_reason("cleanup_has_run", (cleanup_step, "ID")), code="wrong_state")
         has_failures = self.without_step.tolerated or self.without_step.has_failed_options
         needs_step = self.status == "completed" and self.rows and not (has_failures or self.without_step.starts_anew)
         if self.status not in SETTLED_STATUSES or (needs_step and not has_step):

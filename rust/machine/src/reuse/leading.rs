@@ -35,7 +35,7 @@ impl ApplyContext<'_> {
             Some((leader, SourceState::Leading)) if may_wait && self.outranks(id, leader)? => Some(leader),
             Some((other, SourceState::Disqualified)) if may_wait && !self.is_live(other) => None,
             // The tasks that already wait have not checked whether this task's descendants wait for them.
-            None if !has_started || self.waiters_of(id)?.is_empty() => None,
+            None if may_wait || !has_started || self.waiters_of(id)?.is_empty() => None,
             _ => return Ok(()),
         };
         let (row, state) = self.task_and_state(id)?;

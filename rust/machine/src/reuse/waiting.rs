@@ -28,10 +28,15 @@ fn unpaid_name(reuse: &Reuse) -> String {
     wait_name(reuse) + "/unpaid"
 }
 
-/// Returns whether the task can still be a hit. One that has begun continues, because it has paid for a part of the work.
+/// Returns whether the task can still be a hit. One that has begun can, unless it has children or must clean up.
 pub(super) fn may_take_result(row: &TaskRow) -> bool {
     let waits_for_other = !matches!(row.held_back(), HeldBack::Not | HeldBack::Reuse | HeldBack::Budget | HeldBack::Quota);
-    qualified(row).is_some_and(|reuse| !reuse.must_run) && !row.has_work() && !row.negotiated && !waits_for_other
+    let is_bound = awaits_children(row) || row.cancel_requested || row.negotiated || waits_for_other;
+    qualified(row).is_some_and(|reuse| !reuse.must_run) && !is_bound
+}
+
+fn awaits_children(row: &TaskRow) -> bool {
+    row.join.is_some() || row.steps.as_ref().is_some_and(|steps| steps.calls_open > 0)
 }
 
 /// Returns the second place in the index of waiting tasks for a task that waits for money, which a new source makes unnecessary.
@@ -131,8 +136,7 @@ impl ApplyContext<'_> {
 
     /// Returns whether `leader` may be waiting for the task, as its ancestor or through the waits of other equal tasks.
     fn may_wait_for(&mut self, leader: TaskId, id: TaskId) -> ApplyResult<bool> {
-        let row = self.task(leader)?;
-        if row.join.is_none() && row.steps.as_ref().is_none_or(|steps| steps.calls_open == 0) {
+        if !awaits_children(self.task(leader)?) {
             return Ok(false);
         }
         let mut waiters = vec![id];
@@ -179,6 +183,7 @@ impl ApplyContext<'_> {
         reuse.reused_from = source_id.to_vec();
         reuse.indirect_cost = cost_of_result(&source);
         row.progress_bp = 10_000;
+        row.error = None;
         state.add_result(id, row, &result);
         state.measure(row, Measure::Reused);
         self.end_task(id, Status::Completed, EventKind::TaskCompleted, "reused")?;

@@ -75,8 +75,9 @@ impl ApplyContext<'_> {
             let body_hash = if command.is_graph { hash_of_graph(spec, &command.members) } else { hash_of(spec) };
             let row = self.row_or_new(id, before, step)?;
             let earlier = self.earlier_child(id, &row, &body_hash)?;
-            let may_repeat =
-                self.has_lost_child(id, &row)? || command.entries.get(position).is_some_and(|entry| entry.may_repeat);
+            let may_repeat = self.has_lost_child(id, &row)?
+                || (earlier.is_none() && self.has_called_same(id, &row, &body_hash)?)
+                || command.entries.get(position).is_some_and(|entry| entry.may_repeat);
             let row = described(in_state(row, StepState::Called), command.entries.get(position));
             let child_id = earlier.unwrap_or(child).to_vec();
             self.open_call(id, before, StepRow { child_id, reads: std::mem::take(&mut reads), ..row })?;
@@ -173,6 +174,12 @@ impl ApplyContext<'_> {
     fn has_lost_child(&mut self, id: TaskId, step: &StepRow) -> ApplyResult<bool> {
         let Ok(child) = TaskId::from_slice(&step.child_id) else { return Ok(false) };
         Ok(self.find_task(child)?.is_none() && self.task(id)?.forked_from.is_empty())
+    }
+
+    /// Returns whether the step has started a child for the same work.
+    fn has_called_same(&mut self, id: TaskId, step: &StepRow, body_hash: &[u8]) -> ApplyResult<bool> {
+        let Some(child) = TaskId::from_slice(&step.child_id).ok().filter(|_| self.state.knows_maps()) else { return Ok(false) };
+        Ok(self.peek_task(child)?.is_some_and(|row| row.body_hash == body_hash && row.parent_id == id.0))
     }
 
     /// If the parent task already made this same call before it was retried, returns the child task from that call. Returns

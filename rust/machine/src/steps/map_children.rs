@@ -34,7 +34,8 @@ pub fn find_map_child<E>(
 ) -> Result<(TaskId, Option<TaskRow>), E> {
     let mut id = derived_id(map_id, mark);
     let Some(mut row) = get(id)? else { return Ok((id, None)) };
-    'successors: while status_of(&row) != Status::Completed {
+    // The child of a fork's original may complete after the fork has run a successor.
+    'successors: while status_of(&row) != Status::Completed || parent_of(&row) != Some(caller) {
         for next in std::iter::once(caller).chain(parent_of(&row)).map(|by| successor(id, by)) {
             if let Some(found) = get(next)? {
                 (id, row) = (next, found);

@@ -107,14 +107,14 @@ impl ApplyContext<'_> {
         let map_id = TaskId::from_slice(&origin.membership.map_id).unwrap_or_default();
         let (mut child, earlier) = find_map_child(map_id, &spec.id, origin.parent, |id| self.peek_task(id))?;
         let body_hash = hash_of(spec);
+        let has_run_before = earlier.as_ref().is_some_and(|earlier| parent_of(earlier) == Some(origin.parent));
         if let Some(earlier) = earlier {
             let status = status_of(&earlier);
             // Only a list with two equal marks meets a child of its own round, whose end counts once.
             if status == Status::Completed || is_in_round(&earlier, origin.membership.round) {
                 return Ok(Start::Done);
             }
-            let is_own = parent_of(&earlier) == Some(origin.parent);
-            if is_own && (!status.ended() || (earlier.body_hash == body_hash && self.can_reopen(child)?)) {
+            if has_run_before && (!status.ended() || (earlier.body_hash == body_hash && self.can_reopen(child)?)) {
                 return self.continue_item(origin, child).map(|()| Start::Continued);
             }
             child = successor(child, origin.parent);
@@ -122,7 +122,7 @@ impl ApplyContext<'_> {
         let entry = origin.page.entry.as_ref();
         let parent = self.task(origin.parent)?;
         let has_lost_children = parent.steps.as_ref().is_some_and(|steps| steps.has_lost_children);
-        let may_repeat = has_lost_children || entry.is_some_and(|entry| entry.may_repeat);
+        let may_repeat = has_run_before || has_lost_children || entry.is_some_and(|entry| entry.may_repeat);
         let row = TaskRow {
             call: origin.page.step.clone().map(Box::new),
             map: Some(origin.membership.clone().into()),

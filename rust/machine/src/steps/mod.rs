@@ -2,6 +2,7 @@
 //! questions.
 
 mod calls;
+pub(crate) mod cleanups;
 pub(crate) mod cost;
 mod dropped_children;
 mod effect_sets;

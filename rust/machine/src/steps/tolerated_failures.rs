@@ -1,7 +1,7 @@
-//! Decides what a retry does with a task that has completed although children failed, or that was cancelled.
+//! Decides what a retry does with a task that has completed although children failed.
 
-use codec::command::{JoinPolicy, StepKind, StepState};
-use codec::row::{EventKind, Status, TaskRow};
+use codec::command::{JoinPolicy, StepState};
+use codec::row::{Status, TaskRow};
 use codec::{Refusal, TaskId};
 
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse_for};
@@ -37,22 +37,5 @@ impl ApplyContext<'_> {
             }
         }
         Ok(numbers)
-    }
-
-    /// Refuses to resume a cancelled task whose cleanup has run a step, because that may have undone earlier ones.
-    pub(crate) fn check_no_cleanup(&mut self, id: TaskId) -> ApplyResult {
-        let since_retry = self.task(id)?.timeline.iter().rev().take_while(|event| event.kind() != EventKind::TaskRetried);
-        let cancellations = since_retry.filter(|event| event.kind() == EventKind::TaskCancelling || event.reason == "cancelled");
-        let Some(revision) = cancellations.map(|event| event.revision).min() else { return Ok(()) };
-        for index in self.all_steps(id)? {
-            let step = self.step_row(id, index.number)?;
-            let has_run = step.state().has_outcome() || step.state() == StepState::Begun;
-            let is_work =
-                matches!(step.kind(), StepKind::Unspecified | StepKind::Step | StepKind::Effect) && step.child_id.is_empty();
-            if step.revision > revision && has_run && is_work {
-                return refuse_for(Refusal::WrongState, "", "cleanup_has_run", &[&step.id.unwrap_or_default().name]);
-            }
-        }
-        Ok(())
     }
 }

@@ -120,6 +120,8 @@ pub(crate) struct GraphEdits {
     /// Pairs of (parent, child) for the tasks that this command submits.
     pub(crate) new_children: BTreeSet<(TaskId, TaskId)>,
     pub(super) new_gang_members: GangMembers,
+    /// The task that this command retries from a step.
+    pub(super) rewound: Option<TaskId>,
 }
 
 impl GraphEdits {

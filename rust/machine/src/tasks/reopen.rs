@@ -38,7 +38,7 @@ enum Opens {
     AsGraph,
     /// The task runs again and reuses its recorded steps.
     AsTask,
-    /// The task runs again from the start, because the inputs that it finished with are about to change.
+    /// The task runs again from the start, because its inputs are about to change or its cleanup has undone its steps.
     Anew,
 }
 
@@ -99,6 +99,11 @@ impl ApplyContext<'_> {
     fn plan_reopening(&mut self, id: TaskId, opens: Opens, plan: &mut Reopening) -> ApplyResult {
         let has_planned = opens == Opens::AsGraph && self.task(id)?.plans;
         let opens = if !has_planned && self.have_inputs_changed(id)? { Opens::Anew } else { opens };
+        let opens = match if opens == Opens::AsTask && self.graph.rewound != Some(id) { self.cleanup_of(id)? } else { None } {
+            Some(cleanup) if cleanup.has_effects => return cleanup.refuse(id),
+            Some(_) => Opens::Anew,
+            None => opens,
+        };
         if status_of(self.task(id)?) == Status::Completed {
             self.check_deadline_for_retry(id)?;
         }

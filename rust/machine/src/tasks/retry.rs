@@ -33,6 +33,7 @@ impl ApplyContext<'_> {
             return self.run_again(id, root, command);
         }
         self.check_rewind(id)?;
+        self.graph.rewound = Some(id);
         let returned = has_returned(self.task(id)?);
         let kept = if starts_anew {
             self.discard_work(id, Answers::Keep).map(|()| StepOutcome::default())?
@@ -60,8 +61,10 @@ impl ApplyContext<'_> {
             Status::Cancelled => state.knows_maps(),
             _ => has_failed_options(row),
         };
-        if status_of(row) == Status::Cancelled && is_resumable && graph.is_none() {
-            self.check_no_cleanup(id)?;
+        if graph.is_none()
+            && let Some(cleanup) = self.cleanup_of(id)?
+        {
+            return cleanup.refuse(id);
         }
         Ok(graph.or(is_resumable.then_some(id)))
     }
