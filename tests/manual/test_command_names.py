@@ -15,7 +15,7 @@ FENCED = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 OPTION = re.compile(r"--[a-z][a-z0-9-]*")
 OTHER_PROGRAMS = {
     "--config-settings", "--foreground", "--init", "--no-healthcheck", "--profile", "--reuse-values", "--set", "--stop-timeout",
-    "--volumes",
+    "--volumes", "--max-old-space-size", "--edit",
 }  # fmt: skip
 """Options that the manual names on their own, and that belong to other programs."""
 

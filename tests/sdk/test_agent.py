@@ -80,7 +80,7 @@ async def test_async_and_plain_functions_receive_the_results_of_dependencies(cli
         submitted = await client.submit(dag)
         state = await client.wait(submitted.tasks["c"], timeout_s=10)
     assert state.result == 3
-    assert any(request.endswith("/result") for request in proxy.requests), "the inputs are too large to be sent inline"
+    assert any("/result/part" in request for request in proxy.requests), "the inputs are too large to be sent inline"
     assert agent.counts == Counts(completed=3)
     assert await agent_ids(client) == []
 

@@ -53,7 +53,7 @@ export const stateUsers = shared("state-users", (): (() => string | undefined)[]
 
 /** Names the calling task in a request for keys or sessions, so that equal tasks do not reuse its result. */
 function withStateUser(request: Request): Request {
-  const id = /^\/(state|txn|sessions)/.test(request.path) ? stateUsers.map((find) => find()).find(Boolean) : undefined;
+  const id = /^\/(state|txn|sessions|locks)/.test(request.path) ? stateUsers.map((find) => find()).find(Boolean) : undefined;
   return id === undefined ? request : { ...request, headers: { ...request.headers, "Taskquorum-State-User": id } };
 }
 

@@ -40,7 +40,7 @@ test("the packed arrays in a task's data become nested arrays", async (t) => {
   startAgent(t, servers, { echo: (_: Context, data: unknown) => data });
   const rows = { "$taskquorum.array": "<i2", shape: [2, 2], data: "AQACAAMA//8=" };
   const half = { "$taskquorum.array": "<f4", shape: [], data: "AAAAPw==" };
-  const { result } = await run("echo", { "$taskquorum.arrays": { rows, others: [half, "text"] } });
+  const { result } = await run("echo", { "$taskquorum.arrays": true, rows, others: [half, "text"] });
   assert.deepEqual(result, {
     rows: [
       [1, 2],

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from taskquorum.common.arrays import data_for
 from taskquorum.common.json_values import printable, text_of
 
 CALLS_KEPT_MAX = 10_000
@@ -46,7 +47,7 @@ class Call:
     @property
     def data(self) -> Any:
         """The task's data, or None if it is larger than 64 KiB. `raw["task_bytes"]` gives its size."""
-        return self.raw.get("task_data")
+        return data_for(None, self.raw.get("task_data"))
 
     @property
     def about(self) -> str:

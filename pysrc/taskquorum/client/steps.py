@@ -13,6 +13,7 @@ from taskquorum.client.body_limits import is_too_large_for_proxy, shrink
 from taskquorum.client.large_graphs import whole_task
 from taskquorum.client.task import MaxCost, max_cost_to_wire
 from taskquorum.common import session_ranges
+from taskquorum.common.arrays import as_data
 from taskquorum.common.blob import OffloadedValue
 from taskquorum.common.display_notes import REDACTED, REPLAY_SCOPES, STEP_NOTES, for_display
 from taskquorum.common.ids import uuid7
@@ -73,7 +74,7 @@ class StepCalls(ClientBase):
             InvalidError: The task has no step with that number.
             GoneError: A part of the task or graph has been deleted after its retention period.
         """
-        options = {"budget": None if budget is None else dict(budget), "from_step": from_step, "task_data": data}
+        options = {"budget": None if budget is None else dict(budget), "from_step": from_step, "task_data": as_data(data)}
         return await self._post_with_data(task_id, "retry", options | max_cost_to_wire(max_cost), result)
 
     async def fork(
@@ -103,7 +104,7 @@ class StepCalls(ClientBase):
         Raises:
             InvalidError: The task has no step with that number.
         """
-        options = {"from_step": from_step, "task_data": data}
+        options = {"from_step": from_step, "task_data": as_data(data)}
         return await self._post_with_data(task_id, "fork", options, result, idempotency_key or uuid7())
 
     async def _post_with_data(

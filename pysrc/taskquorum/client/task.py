@@ -326,11 +326,13 @@ class Task:
     def to_wire(self) -> dict[str, Any]:
         """Returns the task as a request body for `POST /tasks/distributed`."""
         wire = self._request()
-        if type(self.data) in (str, int) or "decompose" in wire or not (packed := arrays.pack(self.data)).arrays:
+        if type(self.data) in (str, int) or "decompose" in wire:
+            return wire
+        if not arrays.has_packed_arrays(data := arrays.as_data(self.data)):
             return wire
         requirements = wire.get("requirements", {})
         labels = {**requirements.get("labels", {}), ARRAYS_LABEL: "true"}
-        return wire | {"task_data": {arrays.DATA_MEMBER: packed.value}, "requirements": {**requirements, "labels": labels}}
+        return wire | {"task_data": data, "requirements": {**requirements, "labels": labels}}
 
     def _request(self) -> dict[str, Any]:
         """Returns the request with the data as it is, which a cluster that generates a graph must be able to read."""

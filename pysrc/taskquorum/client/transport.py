@@ -60,7 +60,7 @@ from taskquorum.errors import (
 
 STATE_USE_HOOKS: list[Callable[[], Mapping[str, str]]] = []
 """Each gives the headers that name the task on whose behalf a key or a session is used. The agent adds one."""
-_STATE_PATHS = ("/state", "/txn", "/sessions")
+_STATE_PATHS = ("/state", "/txn", "/sessions", "/locks")
 
 CONNECT_S = 2.0
 """Timeout for opening a connection. After that, the next server is tried."""

@@ -14,7 +14,7 @@ import dataclasses
 import math
 import struct
 from base64 import b64decode
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple, get_args
 
 from taskquorum.common.blob import ArrayBytes, OffloadedArray
@@ -25,7 +25,7 @@ from taskquorum.common.protocol import JSON_DEPTH_MAX
 
 MEMBER: Final = "$taskquorum.array"
 DATA_MEMBER: Final = "$taskquorum.arrays"
-"""The only field of a task's data that has packed arrays. Its value is the data."""
+"""Marks a task's data that has packed arrays. In an object, it is a further field with the value true. Else it holds the data."""
 INLINE_BYTES_MAX: Final = 128 << 10
 """A larger array in a task's result is a blob."""
 _FORMATS: Final = {
@@ -42,6 +42,21 @@ class Packed(NamedTuple):
     value: Any
     arrays: list[dict[str, Any]]
 
+    def as_read(self, round_trip: Callable[[Any], Any]) -> Any:
+        """Returns the value as a reader gets it, without encoding the arrays' memory."""
+        contents = [array["data"] for array in self.arrays]
+        for position, array in enumerate(self.arrays):
+            array["data"] = position
+        try:
+            hollow = round_trip(self.value)
+        finally:
+            for array, content in zip(self.arrays, contents, strict=True):
+                array["data"] = content
+        return _mapped(hollow, self._filled, 0)
+
+    def _filled(self, part: Any) -> Any:
+        return self.arrays[part["data"]] if is_packed(part) and type(part["data"]) is int else part
+
     async def upload_large(self, blobs: BlobAccess) -> None:
         unsent = (array for array in self.arrays if isinstance(array["data"], ArrayBytes))
         large = [array for array in unsent if len(array["data"].content) > INLINE_BYTES_MAX]
@@ -51,15 +66,15 @@ class Packed(NamedTuple):
             array["data"] = OffloadedArray(await blobs.upload(array["data"].content))
 
 
-def pack(value: Any, *, is_hollow: bool = False) -> Packed:
-    """Packs the arrays in a value and in its containers and dataclasses. With `is_hollow`, they keep only their types."""
+def pack(value: Any) -> Packed:
+    """Packs the arrays in a value and in its containers and dataclasses."""
     numpy = imported("numpy")
     arrays: list[dict[str, Any]] = []
 
     def packed(part: Any) -> Any:
         if type(part) is not numpy.ndarray or (dtype := part.dtype.newbyteorder("<")).str not in _FORMATS:
             return part
-        array = numpy.empty(0, dtype) if is_hollow else part.astype(dtype, order="C", copy=False)
+        array = part.astype(dtype, order="C", copy=False)
         content = array.reshape(-1).view(numpy.uint8).data
         arrays.append({MEMBER: dtype.str, "shape": list(array.shape), "data": ArrayBytes(content)})
         return arrays[-1]
@@ -72,7 +87,7 @@ def pack(value: Any, *, is_hollow: bool = False) -> Packed:
 
 
 def _mapped(value: Any, change: Callable[[Any], Any], depth: int) -> Any:
-    """Applies `change` to each part, outermost first, until it returns another object."""
+    """Applies `change` to each part, outermost first, until it returns another object. Only changed containers are copied."""
     if type(value) in _SCALARS:
         return value
     if (changed := change(value)) is not value:
@@ -80,14 +95,28 @@ def _mapped(value: Any, change: Callable[[Any], Any], depth: int) -> Any:
     if depth > JSON_DEPTH_MAX:
         raise RecursionError
     if isinstance(value, dict):
-        return {name: _mapped(item, change, depth + 1) for name, item in value.items()}
-    if isinstance(value, list | tuple):
-        return value if _SCALARS.issuperset(map(type, value)) else [_mapped(item, change, depth + 1) for item in value]
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return {**value, **changes} if (changes := _changes(value.items(), change, depth)) else value
+    if isinstance(value, list | tuple) and not _SCALARS.issuperset(map(type, value)):
+        changes = _changes(enumerate(value), change, depth)
+        return [changes.get(position, item) for position, item in enumerate(value)] if changes else value
+    if _is_record(value) and (changes := _changes(_public_fields(value).items(), change, depth)):
         value = copy.copy(value)
-        for name in (field.name for field in dataclasses.fields(value) if field.name[0] != "_" and hasattr(value, field.name)):
-            object.__setattr__(value, name, _mapped(getattr(value, name), change, depth + 1))
+        for name, item in changes.items():
+            object.__setattr__(value, name, item)
     return value
+
+
+def _changes(members: Iterable[tuple[Any, Any]], change: Callable[[Any], Any], depth: int) -> dict[Any, Any]:
+    return {name: changed for name, item in members if (changed := _mapped(item, change, depth + 1)) is not item}
+
+
+def _is_record(value: Any) -> bool:
+    return dataclasses.is_dataclass(value) and not isinstance(value, type)
+
+
+def _public_fields(record: Any) -> dict[str, Any]:
+    names = (field.name for field in dataclasses.fields(record))
+    return {name: getattr(record, name) for name in names if name[0] != "_" and hasattr(record, name)}
 
 
 def is_packed(value: Any) -> bool:
@@ -99,13 +128,27 @@ def has_packed_arrays(data: Any) -> bool:
     return type(data) is dict and DATA_MEMBER in data
 
 
+def as_data(value: Any) -> Any:
+    """Returns a value as a task's data, in which arrays are packed."""
+    packed = pack(value)
+    if not packed.arrays:
+        return value
+    data = _public_fields(packed.value) if _is_record(packed.value) else packed.value
+    return data | {DATA_MEMBER: True} if type(data) is dict else {DATA_MEMBER: data}
+
+
 def data_for(function: object, data: Any) -> Any:
     """Returns a task's data as this function gets it. Each array becomes a list, unless the function's type declares one."""
     if not has_packed_arrays(data):
         return data
-    if getattr(function, "takes_arrays", False):
-        return data[DATA_MEMBER]
-    return _mapped(data[DATA_MEMBER], lambda part: as_list(part) if is_packed(part) else part, 0)
+    is_object = data[DATA_MEMBER] is True
+    value = {name: item for name, item in data.items() if name != DATA_MEMBER} if is_object else data[DATA_MEMBER]
+    return value if getattr(function, "takes_arrays", False) else with_lists(value)
+
+
+def with_lists(value: Any) -> Any:
+    """Returns decoded JSON with a list in place of each packed array."""
+    return _mapped(value, lambda part: as_list(part) if is_packed(part) else part, 0)
 
 
 def as_list(packed: Mapping[str, Any]) -> Any:

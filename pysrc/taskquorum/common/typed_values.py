@@ -135,7 +135,7 @@ class _Builder:
         origin = get_origin(kind) or kind
         arguments = get_args(kind)
         if kind is Any or kind is object:
-            return lambda value, tried: value
+            return lambda value, tried: self._with_lists(value)
         if kind is Self and Self in bound:
             return self.build(bound[Self], {})
         if isinstance(kind, TypeVar):
@@ -143,7 +143,7 @@ class _Builder:
         if self._trusts_clients and model_libraries.is_client_response(origin):
             return lambda value, tried: model_libraries.construct(kind, value)
         if (check := model_libraries.checker(filled(kind, bound), converter)) is not None:
-            return lambda value, tried: check(value)
+            return lambda value, tried: check(self._with_lists(value))
         if origin in (Annotated, Final, typing.Required, typing.NotRequired):
             return self.build(arguments[0], bound)
         if isinstance(kind, typing.NewType):
@@ -166,6 +166,10 @@ class _Builder:
         if is_alias(origin) or member_names(origin) is not None:
             return self._by_name(origin, [filled(argument, bound) for argument in arguments])
         return _scalar(kind)
+
+    def _with_lists(self, value: Any) -> Any:
+        """A value whose type declares one array has all of them packed."""
+        return arrays.with_lists(value) if self.has_built_array else value
 
     def _by_name(self, origin: Any, arguments: list[Any]) -> _Convert:
         key = (origin, repr(arguments))
@@ -356,6 +360,7 @@ def _array(make: Callable[[Any], Any], item: _Convert) -> _Convert:
 
 def _tuple(items: Sequence[_Convert]) -> _Convert:
     def fixed(value: Any, tried: _Tried) -> Any:
+        value = arrays.as_list(value) if arrays.is_packed(value) else value
         if type(value) is not list:
             raise _expected("an array", value)
         if len(value) != len(items):

@@ -26,6 +26,7 @@ from taskquorum.agent.runtime.callers import running_loop, spawn
 from taskquorum.agent.steps.key_reads import is_read_row
 from taskquorum.agent.steps.task_types import unlisted_type
 from taskquorum.client.task import Dag, MaxCost, max_cost_to_wire
+from taskquorum.common.arrays import data_for
 from taskquorum.common.json_values import decode, encode_bounded
 from taskquorum.common.money import DEFAULT_CURRENCY, MONEY, parse_amounts
 from taskquorum.common.offloading import load
@@ -516,7 +517,7 @@ async def _make_child(parent: SimulatedTask, child_id: str, submitted: Mapping[s
     quota = next(iter(submitted.get("quotas", ())), None)
     inputs = submitted["inputs"] if parent.is_graph else None
     child = environment._relative(task_type=kind, quota=quota, max_cost=submitted.get("max_cost"), inputs=inputs)
-    environment.calls.append(Child(kind, data, child))
+    environment.calls.append(Child(kind, data_for(None, data), child))
 
     async def stand_in(ctx: Context, data: Any) -> Any:
         if isinstance(given, BaseException):

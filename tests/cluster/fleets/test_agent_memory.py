@@ -8,7 +8,7 @@ import tracemalloc
 import pytest
 
 from taskquorum import TaskFailed
-from taskquorum.agent.exceptions import LeaseLost, Suspended
+from taskquorum.agent.exceptions import LeaseLost
 from tests.support.replaying import HOUR
 from tests.support.waiting import until
 
@@ -121,5 +121,5 @@ def test_code_that_outlives_its_task_is_still_interrupted(site):
     ctx, step = left
     with pytest.raises(LeaseLost):
         step.close("late")
-    with pytest.raises(Suspended):
+    with pytest.raises(RuntimeError, match="whose function has already finished"):
         ctx.step("late", int)

@@ -1,6 +1,7 @@
 """Tests that a NumPy array keeps its type and shape wherever it is declared, and is a list everywhere else."""
 
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 import pytest
@@ -95,6 +96,44 @@ async def test_the_declared_type_of_the_items_is_checked(shared):
     codes = [state.error["code"] for state in states[:3]]
     assert codes == ["data_wrong_type", "result_wrong_type", "data_wrong_type"]
     assert is_same(states[3].result_as(np.ndarray), np.array([0.5], np.float32))
+
+
+@dataclass
+class Batch:
+    vectors: np.ndarray
+    size: tuple[int, int]
+    others: dict[str, Any]
+
+    def __post_init__(self):
+        if self.vectors.shape != tuple(self.size):
+            raise ValueError("the size is wrong")
+
+
+async def test_a_class_checks_its_real_array_and_gets_lists_for_the_undeclared_ones(shared):
+    async def again(ctx, batch: Batch) -> Batch:
+        assert batch.others == {"ones": [1.0]}
+        return Batch(batch.vectors, np.array(batch.size), {"ones": np.ones(1)})
+
+    async with fleet_of(shared, again, typed=True) as fleet:
+        state = await fleet.run("again", Batch(ARRAYS["matrix"], np.array([2, 3]), {"ones": np.ones(1)}))
+    batch = state.result_as(Batch)
+    assert (is_same(batch.vectors, ARRAYS["matrix"]), batch.size, batch.others) == (True, (2, 3), {"ones": [1.0]})
+
+
+async def test_stored_data_with_an_array_can_be_edited_and_submitted_again(shared):
+    async def plain(ctx, data):
+        return data
+
+    async with fleet_of(shared, plain) as fleet:
+        stored = (await fleet.client.get((await fleet.run("plain", {"k": 1, "v": np.arange(2)})).id))["task_data"]
+        assert (await fleet.run("plain", stored | {"k": stored["k"] + 1})).result == {"k": 2, "v": [0, 1]}
+
+
+async def test_a_fork_gets_the_type_of_its_new_data(shared):
+    async with fleet_of(shared, echo, typed=True) as fleet:
+        fork = await fleet.client.fork((await fleet.run("echo", ARRAYS["matrix"], reuse="v1")).id, data=ARRAYS["not finite"])
+        state = await fleet.client.wait(fork["id"])
+    assert is_same(state.result_as(np.ndarray), ARRAYS["not finite"])
 
 
 async def test_equal_arrays_are_reused(shared):

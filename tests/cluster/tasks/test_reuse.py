@@ -2,10 +2,11 @@
 
 import asyncio
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from taskquorum import AsyncClient, Dag, InvalidError, NotFoundError, StepFailed, Task, TaskFailed
+from taskquorum import AsyncClient, BudgetExhausted, Client, Dag, InvalidError, NotFoundError, StepFailed, Task, TaskFailed
 from tests.cluster.steps.test_long_gather import finished, until
 from tests.support.cluster import QUICK_ELECTIONS, Cluster
 from tests.support.fleet import fleet_of, sibling
@@ -255,6 +256,28 @@ async def catch_budget(ctx, client):
         await ctx.step("paid", int, estimate={"tokens": 1_000})
 
 
+async def catch_spend(ctx, client):
+    with pytest.raises(BudgetExhausted):
+        await ctx.spend(tokens=1_000)
+
+
+async def give_up_step(ctx, client):
+    step = asyncio.ensure_future(ctx.step("slow", asyncio.sleep, 60))
+    await ctx.step("quick", asyncio.sleep, 0.05)
+    step.cancel()
+    await asyncio.wait([step])
+
+
+async def get_key_in_pool(ctx, client):
+    with Client(client.link.servers) as plain, ThreadPoolExecutor(1) as pool, pytest.raises(NotFoundError):
+        await asyncio.wrap_future(pool.submit(plain.kv_get, ctx.task_id))
+
+
+async def lock_with_client(ctx, client):
+    async with client.lock(ctx.task_id):
+        pass
+
+
 async def lock(ctx, client):
     async with ctx.lock(ctx.task_id):
         pass
@@ -279,10 +302,14 @@ ACTIONS = {
     "get in a step": (lambda ctx, client: ctx.step("list", lambda: get_key(ctx, client)), "shared_state"),
     "put": (lambda ctx, client: client.kv_put(ctx.task_id, 1), "shared_state"),
     "sessions": (get_session, "shared_state"),
-    "lock": (lock, "claims"),
+    "lock": (lock, "shared_state"),
     "claims": (lambda ctx, client: ctx.call(sibling(ctx, "work", writes=[ctx.task_id])), "claims"),
     "failed child": (tolerate, "tolerated_failure"),
     "budget": (catch_budget, "tolerated_failure"),
+    "cancelled step": (give_up_step, "tolerated_failure"),
+    "refused money": (catch_spend, "shared_state"),
+    "get in a pool": (get_key_in_pool, "shared_state"),
+    "lock of a client": (lock_with_client, "shared_state"),
 }
 
 
@@ -307,6 +334,35 @@ async def test_a_task_whose_child_does_more_than_compute_is_no_source(shared, ac
         explained = await fleet.client.explain(later.id)
     assert (later.result, explained["reuse"]["no_source"]) == (later.id, reason)
     assert "equal tasks cannot reuse its result, because the task" in explained["why"]
+
+
+async def test_a_result_that_an_overdrawn_budget_has_cut_short_is_not_reused(shared):
+    async def job(ctx, data):
+        await ctx.step("paid", lambda: ctx.add_cost(tokens=50))
+        while is_limited and not ctx.over_budget:
+            await asyncio.sleep(0.02)
+        return "a part" if ctx.over_budget else "all"
+
+    async with fleet_of(shared, job) as fleet:
+        is_limited = True
+        assert (await fleet.run("job", reuse="v1", max_cost={"tokens": 10})).result == "a part"
+        is_limited = False
+        assert (await fleet.run("job", reuse="v1")).result == "all"
+
+
+async def test_nobody_waits_for_a_task_behind_another_concurrency_key(shared):
+    work, holder = Work(), Work(is_open=False)
+
+    async def hold(ctx, data):
+        return await holder.function(ctx, data)
+
+    async with fleet_of(shared, hold, work.function) as fleet:
+        limit = {"key": fleet.prefix, "max": 1}
+        await fleet.client.submit(fleet.task("hold", concurrency=limit))
+        await holder.has_started(1)
+        await submit_equal(fleet, 1, concurrency=limit)
+        assert await results_of(fleet, await submit_equal(fleet, 1)) == [1]
+        holder.gate.set()
 
 
 async def test_an_effect_releases_every_waiting_task_at_once(shared):

@@ -23,7 +23,9 @@ const READERS: Record<string, Reader> = {
 
 /** Returns a task's data with nested arrays of numbers in place of its packed arrays. */
 export function withArraysUnpacked(data: unknown): unknown {
-  return isRecord(data) && DATA_MEMBER in data ? unpacked(data[DATA_MEMBER]) : data;
+  if (!isRecord(data) || !(DATA_MEMBER in data)) return data;
+  const { [DATA_MEMBER]: held, ...fields } = data;
+  return unpacked(held === true ? fields : held);
 }
 
 function unpacked(value: unknown): unknown {

@@ -27,6 +27,7 @@ from taskquorum.agent.replay.records import TaskNotes
 from taskquorum.agent.replay.strictness import Strictness
 from taskquorum.agent.runner.outcome import ended_by
 from taskquorum.agent.runtime.callers import DeferredCall, EngineFuture, is_async, run_in_thread
+from taskquorum.agent.runtime.thread_pools import follow_submits
 from taskquorum.agent.step_errors import provider_errors
 from taskquorum.common.arrays import data_for
 from taskquorum.common.json_values import text_of
@@ -58,6 +59,8 @@ async def invoke(context: Context, function: Callable[..., Any], data: Any, is_c
         try:
             if state.assignment.get("has_steps"):
                 await state.ensure_replay().load()
+            if "may_be_reused" in state.assignment:
+                follow_submits(current)
             data = data_for(function, data)
             if is_coroutine is None:
                 is_coroutine = is_async(function)

@@ -57,11 +57,12 @@ class TypedFunction:
         """Validates the result's JSON form, which is what clients receive. A dataclass does not validate its own fields."""
         if self._result is None or isinstance(result, Dag):
             return result
-        checked = arrays.pack(result, is_hollow=True).value if self._returns_arrays else result
-        _converted(self._result, round_trip(checked, "result"), "result")
         if not self._returns_arrays:
+            _converted(self._result, round_trip(result, "result"), "result")
             return result
-        packed = context._state.packed_result = arrays.pack(result)
+        packed = arrays.pack(result)
+        _converted(self._result, packed.as_read(lambda value: round_trip(value, "result")), "result")
+        context._state.packed_result = packed
         return packed.value
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -13,11 +14,12 @@ from taskquorum.errors import InvalidError, NotFoundError
 from taskquorum_server.features.budgets.renewals import period_end_us
 from taskquorum_server.features.budgets.schema import BudgetAnswer, BudgetPut, BudgetShown, QuotaPut, QuotaShown, SpendBody
 from taskquorum_server.features.state.keys import condition, show
+from taskquorum_server.features.state.state_use import note_state_use
 from taskquorum_server.features.tasks import idempotency
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.features.tasks.transitions import show_state
 from taskquorum_server.features.tasks.wait import unknown_task
-from taskquorum_server.http import bodies, lists, reads
+from taskquorum_server.http import bodies, lists, problems, reads
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.put_bodies import Fields, decode_put
 from taskquorum_server.node import commands as cmd
@@ -133,7 +135,16 @@ def spend(call: Call) -> None:
     text = call.request.body
     body = call.decode(_spend)
     command = cmd.Spend(task_id, body.epoch, body.agent_id, body.cost, idempotency_key=key)
-    idempotency.propose(call, idempotency.Hashed(command, text), lambda outcome: show_state(call, task_id, outcome))
+
+    def applied(outcomes: Sequence[Outcome]) -> None:
+        outcome = outcomes[0]
+        if outcome.refusal:
+            # The function may go on without the money, so its result must not be reused.
+            note_state_use(call, task_id, lambda: call.fail(problems.from_outcome(outcome)))
+        else:
+            show_state(call, task_id, outcome)
+
+    idempotency.propose_and_report(call, idempotency.Hashed(command, text), applied)
 
 
 def cost(call: Call) -> None:

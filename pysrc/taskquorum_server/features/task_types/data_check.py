@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from taskquorum.common.arrays import DATA_MEMBER
 from taskquorum.errors import InvalidError
 from taskquorum_server._native import BLOB_REFERENCE
 from taskquorum_server.http import json_schema
@@ -32,8 +33,8 @@ class DataCheck:
             self._subset = b"{}"  # The schema is too large or malformed, which is not the caller's mistake.
 
     def check(self, data: bytes, pointer: str) -> None:
-        """Raises ProblemError, with a field under `pointer`, if the data does not match. Data that refers to a blob passes."""
-        if BLOB_REFERENCE.encode() in data:
+        """Raises ProblemError, with a field under `pointer`, if the data does not match. Data with blobs or arrays passes."""
+        if BLOB_REFERENCE.encode() in data or DATA_MEMBER.encode() in data:
             return
         try:
             json_schema.decoder(self._subset).decode(data)

@@ -101,8 +101,13 @@ def propose(call: Call, hashed: Hashed, then: Callable[[Outcome], None]) -> None
             raise problems.from_outcome(outcomes[0])
         then(outcomes[0])
 
+    propose_and_report(call, hashed, applied)
+
+
+def propose_and_report(call: Call, hashed: Hashed, then: OnOutcomes) -> None:
+    """Works like `propose`, but also passes a rejection to `then`."""
     hashed.command.body_hash = body_hash(hashed.text, hashed.context)
-    with_both_hashes(call.propose_all, lambda _: (hashed,))((hashed.command,), applied, call.fail)
+    with_both_hashes(call.propose_all, lambda _: (hashed,))((hashed.command,), then, call.fail)
 
 
 def partly_done(problem: ProblemError) -> ProblemError:

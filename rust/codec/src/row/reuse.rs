@@ -40,7 +40,7 @@ pub enum Disqualification {
     Effect = 1,
     Question = 2,
     Signal = 3,
-    /// It has read or written a key or a session.
+    /// It has used a key or a session, or has reached a budget's limit.
     SharedState = 4,
     /// It has claims or has asked for a lock.
     Claims = 5,

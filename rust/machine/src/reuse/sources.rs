@@ -121,10 +121,18 @@ impl ApplyContext<'_> {
         let steps = if row.steps.is_some() { self.all_steps(id)? } else { Vec::new() };
         for index in steps.into_iter().filter(|index| index.state() != StepState::Completed || index.is_marked) {
             let step = self.step_row(id, index.number)?;
-            // A function also cancels steps when all goes well, such as the timer of a timeout.
-            has_failure |= !step.child_id.is_empty() || (step.state() == StepState::Failed && step.cancelled_after.is_none());
+            let was_given_up = step.state() == StepState::Failed || step.cancelled_after.is_some();
+            // A function also cancels sleeps when all goes well, such as the timer of a timeout.
+            has_failure |= !step.child_id.is_empty() || (was_given_up && step.kind() != StepKind::Sleep);
         }
         if has_failure { self.disqualify(id, Disqualification::ToleratedFailure) } else { Ok(()) }
+    }
+
+    /// Disqualifies a task whose attempt was told to finish with what it has, because a budget is overdrawn.
+    pub(crate) fn check_overdraft(&mut self, id: TaskId) -> ApplyResult {
+        let (row, state) = self.task_and_state(id)?;
+        let is_overdrawn = row.reuse.is_some() && state.must_stop_spending(row, true)?;
+        if is_overdrawn { self.disqualify(id, Disqualification::SharedState) } else { Ok(()) }
     }
 
     /// Offers the result of a task that is completing to equal tasks. Its status must not have changed yet.

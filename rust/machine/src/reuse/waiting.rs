@@ -10,6 +10,7 @@ use codec::row::{Disqualification, EventKind, HeldBack, Reuse, SourceState, Stat
 
 use crate::admission::hold_index::Tenures;
 use crate::admission::queue::{QueuePosition, obstacle_key, queue_position};
+use crate::admission::start_limits::concurrency_of;
 use crate::core::apply_context::{ApplyContext, ApplyResult, broken};
 use crate::core::limits::REUSE_SEARCH_TASKS_MAX;
 use crate::core::state_context::StateContext;
@@ -108,7 +109,9 @@ impl ApplyContext<'_> {
             Some((_, SourceState::Completed)) => return Ok(Some(LOOKUP.to_owned())),
             Some((other, SourceState::Disqualified)) => is_waiting || self.is_live(other),
             Some((leader, SourceState::Leading)) if leader == id || self.outranks(id, leader)? => false,
-            Some((leader, SourceState::Leading)) if self.may_wait_for(leader, id)? => true,
+            Some((leader, SourceState::Leading)) if self.is_behind_other_key(leader, id)? || self.may_wait_for(leader, id)? => {
+                true
+            }
             Some((_, SourceState::Leading)) => return Ok(Some(name)),
         };
         self.task(id)?.reuse.get_or_insert_default().must_run = must_run;
@@ -132,6 +135,13 @@ impl ApplyContext<'_> {
         let own = urgency(self.task(id)?);
         let leader = self.task(leader)?;
         Ok(leader.attempts == 0 && own > urgency(leader))
+    }
+
+    /// Returns whether `leader` has yet to get a concurrency key that the task does not need. Its holder may wait for the task.
+    fn is_behind_other_key(&mut self, leader: TaskId, id: TaskId) -> ApplyResult<bool> {
+        let own = concurrency_of(self.task(id)?);
+        let leader = self.task(leader)?;
+        Ok(leader.attempts == 0 && concurrency_of(leader).is_some_and(|limit| Some(limit) != own))
     }
 
     /// Returns whether `leader` may be waiting for the task, as its ancestor or through the waits of other equal tasks.

@@ -318,6 +318,7 @@ impl ApplyContext<'_> {
         if !command.reads.is_empty() {
             self.disqualify(id, Disqualification::SharedState)?;
         }
+        self.check_overdraft(id)?;
         self.mark_started(id)?;
         self.agents.count_result(&command.agent_id, true);
         self.end_attempt(id, Some(true), command.quality_bp, false)?;

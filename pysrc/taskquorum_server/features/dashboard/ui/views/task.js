@@ -280,7 +280,7 @@ function summary(run, root) {
       ["Duration", duration(Math.max(0, (root.end ?? time) - root.start))],
       ["On an agent", knowsAll && attempts.length ? duration(runningMs) : null],
       [cost?.complete === false ? "Total cost, at least" : "Total cost", quantities(root.cost, run.currency)],
-      ["Reused results", cost?.reused && !task.reused_from ? number(cost.reused) : null],
+      ["Reused", cost?.reused && !task.reused_from ? number(cost.reused) : null],
       ["Saved", quantities(cost?.saved, run.currency)],
       [
         hasForgotten ? "Steps kept (others were deleted)" : "Steps",
@@ -294,7 +294,7 @@ function summary(run, root) {
       ["Agent", task.assigned_agent_id && agentLink(task.assigned_agent_id)],
       ["Conversation", task.session && h("a", { href: conversation }, task.session)],
       ["Part of", task.parent_task_id && taskLink(task.parent_task_id)],
-      ["Result reused from", task.reused_from && taskLink(task.reused_from)],
+      ["Reused from", task.reused_from && taskLink(task.reused_from)],
       ["Forked from", task.forked_from && taskLink(task.forked_from)],
     ]),
   );
