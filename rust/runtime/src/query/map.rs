@@ -63,7 +63,7 @@ pub fn map_results(rows: &dyn StateRead, id: TaskId, step: &StepId, marks: &[u8]
     let mut results = Vec::new();
     let mut others = Vec::new();
     let mut bytes = 0;
-    for (position, mark) in marks.chunks_exact(16).enumerate() {
+    for (position, mark) in marks.as_chunks::<16>().0.iter().enumerate() {
         if bytes >= limits::PAGE_BYTES_MAX {
             break;
         }
