@@ -72,6 +72,14 @@ async def test_a_client_makes_few_calls_for_a_task_in_a_batch(client: AsyncClien
     assert len(calls) / TASKS < 6
 
 
+def test_data_without_arrays_is_not_searched_in_python() -> None:
+    pytest.importorskip("numpy")
+    task = Task("empty", {"rows": [{"n": number, "tags": ["a"]} for number in range(TASKS)]})
+    with sdk_calls() as calls:
+        task.to_wire()
+    assert calls == ["Task.to_wire"]
+
+
 def test_ids_that_are_generated_together_are_ordered_uuids_like_any_others() -> None:
     """There are more ids than the counter has values for one millisecond."""
     ids = [uuid7(), *uuid7s(10_000), *uuid7s(0), uuid7()]

@@ -14,6 +14,8 @@ from enum import IntEnum
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeVar, overload
 
+import orjson
+
 from taskquorum import responses
 from taskquorum.client.plan_schema import plan_schema
 from taskquorum.client.plans import Plan, TaskTypes
@@ -325,17 +327,6 @@ class Task:
 
     def to_wire(self) -> dict[str, Any]:
         """Returns the task as a request body for `POST /tasks/distributed`."""
-        wire = self._request()
-        if type(self.data) in (str, int) or "decompose" in wire:
-            return wire
-        if not arrays.has_packed_arrays(data := arrays.as_data(self.data)):
-            return wire
-        requirements = wire.get("requirements", {})
-        labels = {**requirements.get("labels", {}), ARRAYS_LABEL: "true"}
-        return wire | {"task_data": data, "requirements": {**requirements, "labels": labels}}
-
-    def _request(self) -> dict[str, Any]:
-        """Returns the request with the data as it is, which a cluster that generates a graph must be able to read."""
         wire: dict[str, Any] = {"task_type": self.task_type}
         if type(self.task_type) is not str:
             _check_task_type(self.task_type)
@@ -347,7 +338,12 @@ class Task:
             wire["priority"] = 0  # Unlike the other empty values, an explicit 0 overrides an inherited value.
         if _options(self) != _NO_OPTIONS:
             wire.update(self._options())
-        return wire
+        # orjson refuses an array much sooner than Python could search the data for one.
+        try:
+            may_have_arrays = arrays.DATA_MEMBER_BYTES in orjson.dumps(self.data, None, orjson.OPT_PASSTHROUGH_DATACLASS)
+        except TypeError:
+            may_have_arrays = True
+        return _with_packed_arrays(wire) if may_have_arrays and "decompose" not in wire else wire
 
     def _options(self) -> dict[str, Any]:
         """Returns the request fields for all options that were set, other than the type, data and id."""
@@ -402,10 +398,21 @@ class Task:
         )
 
 
+def _with_packed_arrays(wire: dict[str, Any]) -> dict[str, Any]:
+    data = arrays.as_data(wire.get("task_data"))
+    if not arrays.has_packed_arrays(data):
+        return wire
+    requirements = wire.get("requirements", {})
+    labels = {**requirements.get("labels", {}), ARRAYS_LABEL: "true"}
+    return wire | {"task_data": data, "requirements": {**requirements, "labels": labels}}
+
+
 def _part(task: object, name: str) -> dict[str, Any]:
+    """Returns a task's request with the data as it is, which a cluster that generates a graph must be able to read."""
     if not isinstance(task, Task):
         raise TypeError(f'{name} takes a Task, got {task!r:.80}. Write Task("TASK_TYPE").')
-    return task._request()
+    data = {} if task.data is None else {"task_data": task.data}
+    return {"task_type": task.task_type, **data} | replace(task, data=None).to_wire()
 
 
 def _check_task_type(task_type: object) -> None:

@@ -26,6 +26,7 @@ from taskquorum.common.protocol import JSON_DEPTH_MAX
 MEMBER: Final = "$taskquorum.array"
 DATA_MEMBER: Final = "$taskquorum.arrays"
 """Marks a task's data that has packed arrays. In an object, it is a further field with the value true. Else it holds the data."""
+DATA_MEMBER_BYTES: Final = DATA_MEMBER.encode()
 INLINE_BYTES_MAX: Final = 128 << 10
 """A larger array in a task's result is a blob."""
 _FORMATS: Final = {

@@ -29,7 +29,7 @@ from taskquorum.agent.runner.outcome import ended_by
 from taskquorum.agent.runtime.callers import DeferredCall, EngineFuture, is_async, run_in_thread
 from taskquorum.agent.runtime.thread_pools import follow_submits
 from taskquorum.agent.step_errors import provider_errors
-from taskquorum.common.arrays import data_for
+from taskquorum.common.arrays import DATA_MEMBER, data_for
 from taskquorum.common.json_values import text_of
 
 STALE_MAX: Final = 200
@@ -61,7 +61,8 @@ async def invoke(context: Context, function: Callable[..., Any], data: Any, is_c
                 await state.ensure_replay().load()
             if "may_be_reused" in state.assignment:
                 follow_submits(current)
-            data = data_for(function, data)
+            if type(data) is dict and DATA_MEMBER in data:  # Checking here saves two calls on the path of every task.
+                data = data_for(function, data)
             if is_coroutine is None:
                 is_coroutine = is_async(function)
             result = function(context, data) if is_coroutine else await _call_in_thread(context, function, data)
