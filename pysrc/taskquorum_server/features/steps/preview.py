@@ -37,6 +37,7 @@ _UNREAD: Final = ("result", "error", "question")
 class Recorded(NamedTuple):
     """A task's status and steps."""
 
+    task_id: str
     revision: int
     status: str
     generation: int
@@ -47,7 +48,7 @@ class Recorded(NamedTuple):
     def check_retry(self, has_step: bool) -> None:
         """Raises ConflictError if the task's status or its cleanup does not allow a retry."""
         if not has_step and (cleanup_step := self.without_step.cleanup_step) is not None:
-            raise ConflictError(rejection_text.of_reason("cleanup_has_run", (cleanup_step, "ID")), code="wrong_state")
+            raise ConflictError(rejection_text.of_reason("cleanup_has_run", (cleanup_step, self.task_id)), code="wrong_state")
         has_failures = self.without_step.tolerated or self.without_step.has_failed_options
         needs_step = self.status == "completed" and self.rows and not (has_failures or self.without_step.starts_anew)
         if self.status not in SETTLED_STATUSES or (needs_step and not has_step):
@@ -92,7 +93,7 @@ def read_recorded(call: Call, task_id: str, is_fork: bool, then: Callable[[Recor
             raise unknown_task()
         status = msgspec.json.decode(task, type=_Task).status
         without_step = plain_retry.PlainRetry() if has_step else plain_retry.predict(state, task_id, rows, is_fork=is_fork)
-        return Recorded(revision, status, generation, rows, state.has_new_inputs(raw, not is_fork), without_step)
+        return Recorded(task_id, revision, status, generation, rows, state.has_new_inputs(raw, not is_fork), without_step)
 
     call.read(lambda: reads.run(call, read, then))
 
