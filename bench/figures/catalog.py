@@ -92,6 +92,11 @@ BENCHMARKS: Final = {
     ),
     "shared": Benchmark(1, "python -m bench.shared", "Keys, watches and locks."),
     "claims": Benchmark(2, "python -m bench.claims", "Tasks that take turns on one claim, beside plain tasks."),
+    "maps": Benchmark(
+        10, "python -m bench.maps", "One `ctx.gather` of up to a million items, beside plain tasks, and under kills."
+    ),
+    "reuse": Benchmark(3, "python -m bench.reuse", "The CPU time of a hit, beside that of a plain task."),
+    "arrays": Benchmark(1, "python -m bench.arrays", "An array of 30 MB between two tasks, beside a file."),
     "handlers": Benchmark(2, "python -m bench.handlers", "Plain tasks with and without an active handler."),
     "rerun": Benchmark(2, "python -m bench.rerun", "How the CPU time of a rerun grows with the number of tasks."),
     "plans": Benchmark(1, "python -m bench.plans", "How the CPU time of an awaited plan grows with its size."),
