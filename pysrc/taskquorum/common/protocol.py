@@ -76,14 +76,10 @@ WARNINGS_HEADER: Final = "Taskquorum-Warnings"
 """Carries the warnings that a client attaches to the tasks that it submits."""
 ARRAYS_LABEL: Final = "taskquorum.arrays"
 """The agent label that a task requires if its data has packed arrays, which another agent would take for objects."""
-SDK_LABELS: Final = {
-    STEPS_LABEL: "true",
-    JOURNAL_LABEL: "true",
-    "taskquorum.maps": "true",
-    ARRAYS_LABEL: "true",
-    STOP_LABEL: str(STOP_MS),
-}
+SDK_LABELS: Final = {STEPS_LABEL: "true", JOURNAL_LABEL: "true", STOP_LABEL: str(STOP_MS)}
 """The labels that the SDK adds to every agent, most important first."""
+OPTIONAL_LABELS: Final = {"taskquorum.maps": "true", ARRAYS_LABEL: "true"}
+"""The labels that the SDK adds last. An agent that has no room for them only misses the tasks that require them."""
 MACHINE_VERSION_FLOOR: Final = 14
 """The oldest machine version that nodes and agents of this release work with (`codec::MACHINE_VERSION_FLOOR`)."""
 SAFE_DEFAULTS_VERSION: Final = 15

@@ -104,8 +104,10 @@ async def test_a_task_that_no_version_can_replay_fails_and_can_be_retried(deploy
         assert (await deploy.client.wait(task, timeout_s=30)).succeeded
 
 
-async def test_a_pinned_task_and_its_child_stay_with_their_version(deploy):
-    async with deploy.release("1", ["write"], pin=True):
+@pytest.mark.parametrize("label_count", [0, 59])
+async def test_a_pinned_task_and_its_child_stay_with_their_version(deploy, label_count):
+    labels = {f"label-{number}": "x" for number in range(label_count)}
+    async with deploy.release("1", ["write"], pin=True, labels=labels):
         task = await deploy.waiting("parent")
     await deploy.client.give_input(task, True)
     async with deploy.release("2", ["write"], slots=16):

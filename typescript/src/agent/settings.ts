@@ -9,6 +9,8 @@ const JOURNAL_LABEL = "taskquorum.journal";
 const LABELS_MAX = 64;
 /** With the value `rank`, the load that an agent reports changes its score, but never whether a task fits. */
 export const LOAD_LABEL = "taskquorum.load";
+/** The labels that an agent gets as far as it has room for them, most important first. */
+const OPTIONAL_LABELS = { [LOAD_LABEL]: "rank", "taskquorum.maps": "true", "taskquorum.arrays": "true" };
 
 export interface AgentOptions extends Omit<Connection, "fetch" | "timeoutMs"> {
   /** The agent's id. The default is different in each process. */
@@ -89,8 +91,6 @@ export function settle(options: AgentOptions): [Connection, Settings] {
     ...settings.labels,
     ...given,
     "taskquorum.steps": "true",
-    "taskquorum.maps": "true",
-    "taskquorum.arrays": "true",
     "taskquorum.stop_ms": String(STOP_MS),
     [JOURNAL_LABEL]: "typescript",
     // Replace `|` and `!`, which mean "or" and "not" when a task requires a label.
@@ -98,7 +98,9 @@ export function settle(options: AgentOptions): [Connection, Settings] {
     ...(settings.pin && { "taskquorum.pin": "true" }),
     ...(tenant && { "taskquorum.tenant": tenant }),
   };
-  if (Object.keys(settings.labels).length < LABELS_MAX) settings.labels[LOAD_LABEL] = "rank";
+  for (const [name, value] of Object.entries(OPTIONAL_LABELS)) {
+    if (Object.keys(settings.labels).length < LABELS_MAX) settings.labels[name] = value;
+  }
   return [{ servers, token, tenant }, settings];
 }
 

@@ -16,7 +16,15 @@ from taskquorum.agent.runner.executor import TaskType
 from taskquorum.client.transport import Link
 from taskquorum.common.json_values import printable
 from taskquorum.common.lease import lease_clock
-from taskquorum.common.protocol import JOURNAL_LABEL, LABELS_MAX, MACHINE_VERSION_FLOOR, PIN_LABEL, SDK_LABELS, VERSION_LABEL
+from taskquorum.common.protocol import (
+    JOURNAL_LABEL,
+    LABELS_MAX,
+    MACHINE_VERSION_FLOOR,
+    OPTIONAL_LABELS,
+    PIN_LABEL,
+    SDK_LABELS,
+    VERSION_LABEL,
+)
 from taskquorum.common.urls import segment
 from taskquorum.errors import ProblemError, ServerUnreachableError, TaskquorumError
 
@@ -183,7 +191,7 @@ def _with_sdk_labels(config: AgentConfig) -> dict[str, str]:
     if config.version:  # In a requirement, these two characters have a meaning of their own.
         own[VERSION_LABEL] = str(config.version).replace("|", "_").replace("!", "_")
         own |= {PIN_LABEL: "true"} if config.pin else {}
-    added = [item for item in own.items() if item[0] not in labels]
+    added = [item for item in (own | OPTIONAL_LABELS).items() if item[0] not in labels]
     labels = {**labels, **dict(added[: max(0, LABELS_MAX - len(labels))])}
     if JOURNAL_LABEL not in labels:
         log.warning(

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from taskquorum.common.protocol import SDK_LABELS, TENANT_LABEL
+from taskquorum.common.protocol import OPTIONAL_LABELS, SDK_LABELS, TENANT_LABEL
 from taskquorum.errors import ProblemError, UnavailableError
 from taskquorum_server.auth import tenancy
 from taskquorum_server.features.demand.meter import DemandMeter, outcome_of
@@ -35,7 +35,7 @@ _demand: Final = msgspec.json.Decoder(Demand)
 
 def _description(call: Call, described: Described, pool: str, field: str) -> AgentDescription:
     """Returns the agent that would result from registering `described` with the caller's token."""
-    labels = SDK_LABELS | tenancy.agent_labels(call, described.labels) | ({POOL_LABEL: pool} if pool else {})
+    labels = SDK_LABELS | OPTIONAL_LABELS | tenancy.agent_labels(call, described.labels) | ({POOL_LABEL: pool} if pool else {})
     tenant = agent_rights.tenant_served(call) or labels.get(TENANT_LABEL) or None
     return AgentDescription(
         tenant=tenant,
