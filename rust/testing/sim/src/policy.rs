@@ -14,12 +14,22 @@ use codec::row::{AgentStatus, Status};
 use machine::Machine;
 use node::Event;
 
+use crate::profile::Profile;
 use crate::rng::Rng;
 use crate::world::{SimEvent, World};
 
 /// Maximum number of assignments in one proposal.
 const ITEMS_MAX: usize = 32;
 const CLONES_MAX: usize = 2;
+
+/// How the policy assigns the members of a gang that has not started.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Gangs {
+    Whole,
+    /// The state machine must reject a part of a gang.
+    InParts,
+    PassedOver,
+}
 
 impl World {
     /// Schedules a run of the scheduling policy on the leader, unless one is already pending. Called after the leader has applied
@@ -43,7 +53,12 @@ impl World {
         process.policy_due = false;
         let (Some(machine), Some(term)) = (process.apply.machine(), process.apply.leader_term()) else { return };
         let revoked = if self.rng.chance(1_000) { revocations(machine, &mut self.rng) } else { Vec::new() };
-        let mut items = assignments(machine, self.rng.chance(500), self.budget.is_unattended);
+        let gangs = if self.rng.chance(500) { Gangs::InParts } else { Gangs::Whole };
+        let mut items = assignments(machine, gangs, self.budget.is_unattended);
+        // Gangs that do not fit can reserve every free slot. This profile would blame the sick node for that standstill.
+        if items.is_empty() && self.options.profile == Profile::Sick {
+            items = assignments(machine, Gangs::PassedOver, self.budget.is_unattended);
+        }
         fetch_ahead(machine, &mut items);
         let late = late_tasks(machine);
         let direct = if self.rng.chance(2_000) { direct_types(machine, &items, &mut self.rng) } else { Vec::new() };
@@ -117,9 +132,8 @@ fn fetch_ahead(machine: &Machine, items: &mut Vec<Assignment>) {
     }));
 }
 
-/// Assigns ready tasks to agents. The tasks of a gang, which must start together, are assigned all at once or not at all. If
-/// `careless` is true, that rule is ignored. Without `heeds_cordons`, a task may be offered to the same cordoned agent for ever.
-fn assignments(machine: &Machine, careless: bool, heeds_cordons: bool) -> Vec<Assignment> {
+/// Assigns ready tasks to agents. Without `heeds_cordons`, a task may be offered to the same cordoned agent for ever.
+fn assignments(machine: &Machine, gang_rule: Gangs, heeds_cordons: bool) -> Vec<Assignment> {
     let mut ready: Vec<_> = machine
         .tasks()
         .filter(|(_, t)| t.status() == Status::Ready && !t.is_held_back())
@@ -143,6 +157,10 @@ fn assignments(machine: &Machine, careless: bool, heeds_cordons: bool) -> Vec<As
         }
         let Some(task) = machine.task(id) else { continue };
         let row = task.row();
+        let gang = row.start.as_ref().and_then(|rules| rules.gang.clone()).filter(|_| row.attempts == 0);
+        if gang.is_some() && gang_rule == Gangs::PassedOver {
+            continue;
+        }
         let fits = |a: &machine::AgentState, agent_id: &str| {
             (a.row().task_types.is_empty() || a.row().task_types.contains(&row.task_type))
                 && !row.excluded_agents.iter().any(|e| e == agent_id)
@@ -164,7 +182,7 @@ fn assignments(machine: &Machine, careless: bool, heeds_cordons: bool) -> Vec<As
         if *left == 0 {
             free.remove(chosen);
         }
-        match row.start.and_then(|rules| rules.gang).filter(|_| row.attempts == 0 && !careless) {
+        match gang.filter(|_| gang_rule == Gangs::Whole) {
             Some(gang) => gangs.entry((gang.id, gang.size)).or_default().push(item),
             None => items.push(item),
         }

@@ -38,6 +38,11 @@ fn a_transfer_ends_when_its_response_is_lost() {
 }
 
 #[test]
+fn a_gang_that_does_not_fit_stops_no_work_beside_a_sick_node() {
+    assert!(clean(&options(7, Profile::Sick, 3)).tasks > 0);
+}
+
+#[test]
 fn the_reuse_profile_has_hits() {
     assert!(clean(&options(1, Profile::Reuse, 3)).hits > 10);
 }
