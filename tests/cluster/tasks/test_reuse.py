@@ -230,9 +230,9 @@ async def test_an_urgent_task_overtakes_an_equal_one_in_the_queue(shared):
         await fleet.client.submit_many([fleet.task("work", "backlog") for _ in range(5)])
         ids = await submit_equal(fleet, 1, priority=-5) + await submit_equal(fleet, 1, priority=9)
         work.gate.set()
-        slow, urgent = await results_of(fleet, ids)
-    assert (slow, work.runs.count("same")) == (urgent, 1)
-    assert urgent <= 3, "only a task that the agent had prefetched may run first"
+        slow, urgent = [await finished(fleet, task_id) for task_id in ids]
+    assert (slow.result, slow["reused_from"]) == (urgent.result, urgent.id)
+    assert (urgent["attempts"], slow["attempts"], work.runs.count("same")) == (1, 0, 1)
 
 
 async def test_a_descendant_that_equals_its_ancestor_runs(shared):
