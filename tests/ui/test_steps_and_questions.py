@@ -260,12 +260,15 @@ def test_blobs_are_shown_and_downloaded_with_and_without_a_token(node: Node, cli
     assert request.value.headers["authorization"] == "Bearer secret"
 
 
-LONG_TEXTS = {"words": "word " * 60_000, "lines": "a short line\n" * 20_000, "emoji": "x" + "😀" * 50_000}
+LONG_TEXTS = {"words": "word " * 60_000, "lines": "a\n" * 100_000, "emoji": "x" + "😀" * 50_000}
 
 
 @pytest.mark.parametrize("kind", LONG_TEXTS)
 def test_a_long_text_is_drawn_whole_in_short_blocks(node: Node, client: Client, page: Watched, kind: str) -> None:
-    """The time to lay out one paragraph grows with the square of its length, so no block may be long."""
+    """The time to lay out one paragraph grows with the square of its length, so no block may be long.
+
+    A text area with `dir="auto"` would freeze the page for minutes with this many lines.
+    """
     text = LONG_TEXTS[kind]
 
     def write(ctx: Context, data: None) -> None:
@@ -281,7 +284,9 @@ def test_a_long_text_is_drawn_whole_in_short_blocks(node: Node, client: Client, 
         assert "".join(blocks.all_text_contents()) == text
         assert blocks.evaluate_all("(all) => all.every(({textContent: text}) => text.length <= 8000 && text.isWellFormed())")
     page.page.get_by_role("button", name="Fork from here…").click()
-    assert page.page.get_by_role("dialog").locator("textarea[name=result]").input_value() == text
+    editor = page.page.get_by_role("dialog").locator("textarea[name=result]")
+    assert editor.input_value() == text
+    assert editor.evaluate("(area) => getComputedStyle(area).unicodeBidi") == "plaintext"
 
 
 def test_a_job_shows_its_hits_and_what_they_saved(node: Node, client: Client, page: Watched) -> None:

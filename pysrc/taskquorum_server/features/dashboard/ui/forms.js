@@ -179,7 +179,7 @@ function choices(slot, values) {
 /** @type {(slot: Slot) => Control} */
 function textField(slot) {
   const { minLength, maxLength } = slot.schema;
-  const input = h("textarea", { rows: 1, dir: "auto" }, typeof slot.value === "string" ? slot.value : "");
+  const input = h("textarea.prose", { rows: 1 }, typeof slot.value === "string" ? slot.value : "");
   const node = labelled(slot, input, range(minLength, maxLength, " characters"));
   return { node, read: () => (input.value ? JSON.stringify(input.value) : undefined) };
 }

@@ -71,7 +71,7 @@ export async function rewind(task, step, isFork, currency) {
 function editor(name, offer, label, value, onToggle) {
   const isText = typeof value === "string";
   const text = isText ? value : JSON.stringify(value, null, 2);
-  const area = h("textarea", { name, rows: 7, spellcheck: "false", dir: isText ? "auto" : null }, text);
+  const area = h("textarea", { name, rows: 7, spellcheck: "false", class: isText && "prose" }, text);
   const wrapper = h("div", { hidden: true }, field(`${label} (${isText ? "text" : "JSON"})`, area));
   const onchange = () => {
     wrapper.toggleAttribute("hidden", !isOn());
