@@ -128,9 +128,9 @@ async def test_running_tasks_finish_on_a_full_node(small):
             await client.submit_many([fleet.task("child", 0, labels=NOTES)] * 50)
         await client.signal("go", 1, task_id=task.id)
         async with asyncio.timeout(TIMEOUT_S):
-            while "How much?" not in str((await client.get(task.id)).questions):
+            while "How much?" not in str(questions := (await client.get(task.id)).questions):
                 await asyncio.sleep(0.05)
-        await client.give_input(task.id, 20)
+        await client.give_input(task.id, 20, question=questions[0]["id"])
         await client.kv_put("note", 1)
         assert (await client.wait(task.id, timeout_s=TIMEOUT_S)).result == 42
 
