@@ -38,6 +38,9 @@ CAN_MOUNT = test -r /dev/fuse -a -w /dev/fuse && { test "$$(id -u)" = 0 -o -n "$
 NEXTEST_PROFILE := $(if $(CI),ci,default)
 # SHORT=1 leaves out slow repeats, as CI does for a commit. See docs/internals/testing.md.
 SLOW_REPEATS = $(foreach test,$(shell grep '^tests/' tests/slow_repeats.txt),'--deselect=$(test)')
+ifdef SHORT
+export FLEETS ?= 10
+endif
 # $(call pytest-options,NAME) lists the slowest tests. In CI, it also records the time of every test in build/ci/NAME.xml.
 pytest-options = -q --durations 10 $(if $(CI),--junitxml build/ci/$(1).xml) $(if $(SHORT),$(SLOW_REPEATS))
 # Most tests wait for other processes at times, so two workers for each core keep the machine busy. Each file stays on one
