@@ -265,9 +265,9 @@ LONG_TEXTS = {"words": "word " * 60_000, "lines": "a\n" * 100_000, "emoji": "x" 
 
 @pytest.mark.parametrize("kind", LONG_TEXTS)
 def test_a_long_text_is_drawn_whole_in_short_blocks(node: Node, client: Client, page: Watched, kind: str) -> None:
-    """The time to lay out one paragraph grows with the square of its length, so no block may be long.
+    """A very long paragraph freezes the browser, so the dashboard splits long texts into blocks of at most 8,000 characters.
 
-    A text area with `dir="auto"` would freeze the page for minutes with this many lines.
+    The fork dialog must open too. If its text area had `dir="auto"`, the case "lines" would freeze the page and time out.
     """
     text = LONG_TEXTS[kind]
 
