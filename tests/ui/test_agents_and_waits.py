@@ -149,11 +149,17 @@ def test_a_job_of_a_thousand_tasks_needs_a_limited_number_of_requests(node: Node
     async def tiny(ctx: Context, data: None) -> None:
         pass
 
+    def answer_late(route: Any) -> None:
+        time.sleep(4)
+        route.continue_()
+
     with serving(node, tiny, id="quick"):
         job = client.submit(Dag([Task("tiny", name=f"part {index}") for index in range(1_000)]))
         client.wait(job.id, timeout_s=120)
     requests: list[str] = []
     page.page.on("request", lambda request: requests.append(request.url) if "/api/v1/tasks/" in request.url else None)
+    # A slow load earns a long pause, which must not delay the tasks that the next layout adds.
+    page.page.route("**/tasks/*/events?*", answer_late, times=1)
     page.open(f"tasks/{job.id}")
     has_period(page, "part 20", "Waiting for an agent")
     assert len(requests) < 80

@@ -11,7 +11,7 @@ import { duration, number } from "./format.js";
 import { count as countInbox } from "./inbox_count.js";
 import { alerts, elsewhere, follow, live, onNews } from "./live.js";
 import { state } from "./parts.js";
-import { Resource } from "./resource.js";
+import { PAUSE_FACTOR, Resource } from "./resource.js";
 import { bindTenant, boundTenant, here, href, route, setTenant, tenant } from "./route.js";
 
 /** @typedef {import("./route.js").Place} Place */
@@ -155,14 +155,26 @@ function isAffected(changed) {
 // ---- drawing -------------------------------------------------------------------------------------
 
 let isDrawPending = false;
+let drawPauseEndsAt = 0;
+/** @type {number | undefined} */
+let drawTimer;
 
 function redraw() {
   if (isDrawPending) return;
   isDrawPending = true;
   requestAnimationFrame(() => {
     isDrawPending = false;
+    const began = performance.now();
     draw();
+    const ended = performance.now();
+    drawPauseEndsAt = ended + PAUSE_FACTOR * (ended - began);
   });
+}
+
+/** News arrives twice a second. Without a pause, drawing a large view would leave no time for input and requests. */
+function redrawAfterPause() {
+  clearTimeout(drawTimer);
+  drawTimer = setTimeout(redraw, drawPauseEndsAt - performance.now());
 }
 
 function draw() {
@@ -289,7 +301,7 @@ onNews((/** @type {Changes | null | undefined} */ changed) => {
     if (isAffected(changed)) content?.refresh();
     if (changed === null || changed.kinds.some((kind) => kind === "task" || kind === "budget")) inbox.refresh();
   }
-  redraw();
+  redrawAfterPause();
 });
 window.addEventListener("hashchange", open);
 document.addEventListener("visibilitychange", () => {

@@ -19,12 +19,14 @@ export class Lookups {
   #known = new Map();
   /** @type {Wanted[]} */
   #wanted = [];
+  /** @type {Set<string>} */
+  #everWanted = new Set();
   #read;
   #resource;
 
   /**
    * @param {(id: string, signal: AbortSignal) => Promise<T | null>} read
-   * @param {number} pauseMs The shortest pause between two rounds of requests.
+   * @param {number} pauseMs The shortest pause before details are read again. New objects are read at once.
    */
   constructor(read, pauseMs) {
     this.#read = read;
@@ -45,7 +47,10 @@ export class Lookups {
    */
   want(objects) {
     this.#wanted = objects.slice(0, LOOKUPS_MAX);
-    if (this.#outdated().length > 0) this.#resource.refresh();
+    const added = this.#wanted.filter(({ id }) => !this.#everWanted.has(id));
+    for (const { id } of added) this.#everWanted.add(id);
+    if (added.length > 0) this.#resource.reload();
+    else if (this.#outdated().length > 0) this.#resource.refresh();
   }
 
   stop() {

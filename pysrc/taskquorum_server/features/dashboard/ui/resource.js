@@ -3,8 +3,8 @@
 
 import { redraw } from "./route.js";
 
-/** The pause after a load is at least this many times as long as the load took. */
-const PAUSE_FACTOR = 5;
+/** The pause after a load or a draw is at least this many times as long as that took. */
+export const PAUSE_FACTOR = 5;
 
 /**
  * Data that is loaded again on request. Only one load runs at a time, a pause follows each load, and nothing is loaded while the
