@@ -6,13 +6,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-CHROMIUM: Final = Path("/usr/bin/chromium")
+CHROMIUM: Final = Path("/usr/bin/chromium-headless-shell")
+"""The full browser builds its own window for each context even when headless, which more than doubles the tests' time."""
 
 
 def missing() -> str:
     """Returns a message that names the missing browser dependency, or an empty string if nothing is missing."""
     if not CHROMIUM.exists():
-        return f"{CHROMIUM} is missing. Run `apt-get install chromium`."
+        return f"{CHROMIUM} is missing. Run `apt-get install chromium-headless-shell`."
     if importlib.util.find_spec("playwright") is None:
         return "playwright is missing. Run `pip install playwright` (its bundled browsers are not needed)."
     return ""
