@@ -17,7 +17,7 @@ from taskquorum_server.features.dashboard.handlers import FOLDER
 from .fake import Api, read_head
 
 FILES = [path for path in sorted(FOLDER.rglob("*")) if path.is_file()]
-VIEW_BYTES_MAX = 216_000
+VIEW_BYTES_MAX = 215_000
 TASK = "01990000-0000-7000-8000-{:012x}"
 
 

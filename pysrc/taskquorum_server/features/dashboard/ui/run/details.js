@@ -9,7 +9,6 @@ import { actionOnDemand, drawingOnDemand } from "../on_demand.js";
 import { agentLink, ago, awaitedSignals, button, ENDED, facts, marks, quantities, state, taskLink } from "../parts.js";
 import { href } from "../route.js";
 import { swatch } from "./legend.js";
-import { drawMismatch } from "./mismatch.js";
 import { drawOutput } from "./output.js";
 import { isGraph, totalsOf } from "./periods.js";
 import { keyOf, ownerOf } from "./rows.js";
@@ -264,5 +263,6 @@ function log({ task }, focus, traceback) {
 /** Opens the dialog for a retry or a fork. */
 export const rewind = actionOnDemand(async () => (await import("./rewind.js")).rewind);
 export const sendSignal = actionOnDemand(async () => (await import("../task_dialogs.js")).sendSignal);
+const drawMismatch = drawingOnDemand(async () => (await import("./mismatch.js")).drawMismatch);
 const drawRequest = drawingOnDemand(async () => (await import("./messages.js")).drawRequest);
 const drawResponse = drawingOnDemand(async () => (await import("./messages.js")).drawResponse);
