@@ -171,7 +171,7 @@ function redraw() {
   });
 }
 
-/** News arrives twice a second. Without a pause, drawing a large view would leave no time for input and requests. */
+/** The node sends an update twice a second. Drawing a large view that often would leave no time for input and requests. */
 function redrawAfterPause() {
   clearTimeout(drawTimer);
   drawTimer = setTimeout(redraw, drawPauseEndsAt - performance.now());
@@ -320,7 +320,7 @@ at("skip").onclick = (event) => {
   at("title").focus();
 };
 at("token").onclick = async () => (await access()).changeToken();
-setInterval(() => live.connected || redraw(), 1_000);
+setInterval(() => live.connected || redrawAfterPause(), 1_000);
 open();
 follow();
 tenants.refresh();

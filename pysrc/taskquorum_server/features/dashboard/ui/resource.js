@@ -3,7 +3,7 @@
 
 import { redraw } from "./route.js";
 
-/** The pause after a load or a draw is at least this many times as long as that took. */
+/** A load or a draw is followed by a pause of at least its own duration times this factor. */
 export const PAUSE_FACTOR = 5;
 
 /**
