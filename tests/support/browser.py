@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 CHROMIUM: Final = Path("/usr/bin/chromium-headless-shell")
-"""The full browser builds its own window for each context even when headless, which more than doubles the tests' time."""
+"""A build of Chromium without a user interface. The tests take about twice as long in the full browser."""
 
 
 def missing() -> str:
