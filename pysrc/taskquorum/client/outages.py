@@ -75,15 +75,18 @@ class Patience:
 
     async def outlast(self, request: Callable[[], Awaitable[T]]) -> T:
         """Retries a request until the outage is over. The request must be idempotent."""
-        while True:
+        while not self.is_closed:
             try:
-                return await request()
+                result = await request()
             except (ServerUnreachableError, ProblemError) as error:
                 await self.pause_after(error)
-                if self.is_closed:
-                    raise ServerUnreachableError(
-                        "the client was closed during the request. Keep it open until all of its calls have returned"
-                    ) from error
+                continue
+            # A caller that got the response to its submit would reconnect in order to wait for the task.
+            if not self.is_closed:
+                return result
+        raise ServerUnreachableError(
+            "the client was closed during the request. Keep it open until all of its calls have returned"
+        )
 
 
 def is_limit(error: BaseException) -> bool:

@@ -18,6 +18,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mappi
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from functools import partial
+from types import TracebackType
 from typing import Any, cast
 from urllib.parse import urlsplit
 
@@ -453,6 +454,7 @@ class Link:
             await asyncio.wait(self.cleanups, timeout=CLEANUP_S)
         self.closings += 1
         expire(self._waits)  # Closing a connection does not wake a task that is reading from it.
+        self._waits.clear()
         self._liveness.clear()
         await self._connections.close()
         self._ca_file = None
@@ -764,11 +766,17 @@ class _Wait:
             self._liveness.waits.add(self._timeout)
             self._liveness.start()
 
-    async def __aexit__(self, *error: Any) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        was_closed = self._timeout not in self._waits
         self._waits.discard(self._timeout)
         if self._liveness is not None:
             self._liveness.waits.discard(self._timeout)
-        await self._timeout.__aexit__(*error)
+        await self._timeout.__aexit__(kind, error, trace)
+        # A response that arrives together with the close ends the block before the timeout can fire. Fail it too, or the
+        # caller would reconnect for its next request and go on waiting.
+        has_response = error is None or isinstance(error, ProblemError)
+        if was_closed and has_response:
+            raise TimeoutError
 
 
 def may_repeat(error: ProblemError, safe: bool) -> bool:

@@ -54,3 +54,46 @@ async def test_locks_are_acquired_when_no_request_can_stay_open(shared, monkeypa
         async with client.lock(name):
             with pytest.raises(ConflictError):
                 await client.acquire_lock(name, "third", wait_ms=100)
+
+
+CALLS_THAT_WAIT = {
+    "wait": lambda client, name: client.wait(name),
+    "wait_many": lambda client, name: client.wait_many([name]),
+    "submit": lambda client, name: client.submit(Task("nobody"), wait=True),
+    "submit_many": lambda client, name: client.submit_many([Task("nobody")], wait=True),
+    "acquire_lock": lambda client, name: client.acquire_lock(name, "second", wait_ms=60_000),
+    "lock": lambda client, name: client.lock(name).__aenter__(),
+    "wait_for_session": lambda client, name: client.wait_for_session(name, after=0, wait_s=60),
+}
+
+
+@pytest.mark.parametrize("call", CALLS_THAT_WAIT)
+async def test_a_call_ends_if_the_client_is_closed_as_a_response_arrives(shared, monkeypatch, call):
+    monkeypatch.setattr(long_polls, "HELD_MAX", 0)
+    closings = []
+    async with AsyncClient(shared.servers) as client, asyncio.timeout(20):
+        name = (await client.submit(Task("nobody"))).id
+        await client.acquire_lock(name, "first", ttl=60)
+
+        def close_once(server):
+            if not closings:
+                closings.append(asyncio.create_task(client.close(), eager_start=True))
+
+        monkeypatch.setattr(client.link, "_note_response", close_once)
+        with pytest.raises(ServerUnreachableError):
+            await CALLS_THAT_WAIT[call](client, name)
+        await closings[0]
+
+
+async def test_merged_submits_do_not_begin_to_wait_on_a_closed_client(shared, monkeypatch):
+    monkeypatch.setattr(merging, "CALLS_MIN", 1)
+    async with AsyncClient(shared.servers) as client, asyncio.timeout(20):
+        send = client._merging._send_submits
+
+        async def send_and_close(calls):
+            await send(calls)
+            await client.close()
+
+        monkeypatch.setattr(client._merging, "_send_submits", send_and_close)
+        with pytest.raises(ServerUnreachableError, match="closed"):
+            await client.submit(Task("nobody"), wait=True)
