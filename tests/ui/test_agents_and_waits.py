@@ -158,8 +158,8 @@ def test_a_job_of_a_thousand_tasks_needs_a_limited_number_of_requests(node: Node
         client.wait(job.id, timeout_s=120)
     requests: list[str] = []
     page.page.on("request", lambda request: requests.append(request.url) if "/api/v1/tasks/" in request.url else None)
-    # After a load that took 4 s, the dashboard waits 20 s before it reads the same tasks again.
-    # "By agent" needs the events of other tasks, and must request them without that wait.
+    # Delay the first response by 4 s, which makes the dashboard postpone its next refresh by 20 s.
+    # "By agent" needs events that were never loaded, and must request them at once.
     page.page.route("**/tasks/*/events?*", answer_late, times=1)
     page.open(f"tasks/{job.id}")
     has_period(page, "part 20", "Waiting for an agent")

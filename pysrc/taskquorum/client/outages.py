@@ -81,7 +81,7 @@ class Patience:
             except (ServerUnreachableError, ProblemError) as error:
                 await self.pause_after(error)
                 continue
-            # A caller that got the response to its submit would reconnect in order to wait for the task.
+            # Raise even after a success. Otherwise `submit(wait=True)` would reopen the closed client to wait for its task.
             if not self.is_closed:
                 return result
         raise ServerUnreachableError(

@@ -772,8 +772,8 @@ class _Wait:
         if self._liveness is not None:
             self._liveness.waits.discard(self._timeout)
         await self._timeout.__aexit__(kind, error, trace)
-        # A response that arrives together with the close ends the block before the timeout can fire. Fail it too, or the
-        # caller would reconnect for its next request and go on waiting.
+        # `Link.close` interrupts a request by expiring its timeout, which is too late if the response has just arrived.
+        # Raise in that case too. Otherwise the caller would reconnect for its next request, and go on waiting.
         has_response = error is None or isinstance(error, ProblemError)
         if was_closed and has_response:
             raise TimeoutError
