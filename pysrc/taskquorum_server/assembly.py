@@ -89,8 +89,8 @@ class Assembly:
         self.blobs = blobs = NodeBlobs()
         self.waiting_requests = waiting_requests = WaitingRequests(lifetime)
 
-        limit_bytes = memory_bytes or memory.default_limit_bytes()
-        self.capacity = capacity = backlog_capacity.Capacity(node, limit_bytes, loop.time, partial(loop.run_in_executor, None))
+        memory_limit = memory.Limit(memory_bytes)
+        self.capacity = capacity = backlog_capacity.Capacity(node, memory_limit, loop.time, partial(loop.run_in_executor, None))
         room = Room(node, disk, capacity, loop)
 
         estimates = Estimates(state.outlook, agents=state.agents, watch=lambda changed: node.watch_agent(ANY_AGENT, changed))

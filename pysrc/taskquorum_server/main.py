@@ -87,7 +87,7 @@ def serve(config: Config) -> int:
     if config.tls_cert is not None and config.tls_key is not None:
         certificate = Certificate(config.tls_cert, config.tls_key)
     config, limits, streams = _fit_file_limit(config, file_limits.raise_limit())
-    limit_bytes = config.memory_bytes or memory.default_limit_bytes()
+    limit_bytes = memory.Limit(config.memory_bytes).read()
     config = replace(config, node={**memory.store_buffers(limit_bytes), **config.node})
     if limit_bytes < TIGHT_BYTES:
         _native.free_memory_at_once(True)

@@ -2,9 +2,11 @@
 
 import json
 import os
+from types import SimpleNamespace
 
 import pytest
 
+from taskquorum.common import cgroups
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.common.protocol import STATUSES
 from taskquorum.errors import ConfigError, UnavailableError
@@ -15,9 +17,28 @@ from taskquorum_server.features.cluster.first_readiness import FirstReadiness
 from taskquorum_server.process import memory
 from taskquorum_server.settings.config import load_config
 
+from .fake import serve_api
+
 MIB = 1 << 20
 NOW_US = 60_000_000
 MACHINE_BYTES = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+
+@pytest.fixture
+def resize(tmp_path, monkeypatch):
+    """Replaces the node's cgroup with sample files. Returns a function that writes them and lets a few seconds pass."""
+    clock = SimpleNamespace(now_s=0, monotonic=lambda: clock.now_s)
+    monkeypatch.setattr(cgroups, "time", clock)
+    monkeypatch.setattr(memory, "CGROUPS", tmp_path)
+    monkeypatch.setattr(memory, "OWN_CGROUPS", tmp_path / "own")
+
+    def write(files):
+        for name, value in files.items():
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name).write_text(f"{value}\n")
+        clock.now_s += 4
+
+    return write
 
 
 @pytest.mark.parametrize(
@@ -29,14 +50,41 @@ MACHINE_BYTES = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         ({"own": "0::/", "memory.max": 2 * MACHINE_BYTES}, MACHINE_BYTES),
         ({"own": "4:memory:/docker/1234", "memory/memory.limit_in_bytes": 512 * MIB}, 512 * MIB),
         ({"own": "4:memory:/", "memory/memory.limit_in_bytes": 9223372036854771712}, MACHINE_BYTES),
+        ({"own": "0::/", "memory.max": 600 * MIB, "memory.high": 512 * MIB}, 512 * MIB),
+        ({"own": "0::/", "memory.max": 512 * MIB, "memory.high": 600 * MIB}, 512 * MIB),
+        (
+            {"own": "0::/pod/one", "pod/memory.high": 512 * MIB, "pod/one/memory.max": 600 * MIB, "pod/one/cgroup.procs": 1},
+            512 * MIB,
+        ),
+        ({"own": "4:memory:/ecs/a", "memory/memory.stat": f"hierarchical_memory_limit {512 * MIB}"}, 512 * MIB),
+        ({"own": "4:memory:/", "memory/memory.stat": "hierarchical_memory_limit 9223372036854771712"}, MACHINE_BYTES),
         ({}, MACHINE_BYTES),
     ],
 )
-def test_the_default_limit_is_that_of_the_container_or_the_machine(tmp_path, files, expected):
-    for name, value in files.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(f"{value}\n")
-    assert memory.default_limit_bytes(tmp_path, tmp_path / "own") == expected
+def test_the_default_limit_is_the_lowest_of_the_container_and_the_machine(resize, files, expected):
+    resize(files)
+    assert memory.Limit(None).read() == expected
+
+
+def test_a_configured_limit_ignores_the_container(resize):
+    limit = memory.Limit(1024 * MIB)
+    for container_mib in (512, 2048):
+        resize({"memory.max": container_mib * MIB})
+        assert limit.read() == 1024 * MIB
+
+
+async def test_refusals_follow_a_resize(resize, monkeypatch):
+    monkeypatch.setattr(memory, "used_bytes", lambda: 400 * MIB)
+    monkeypatch.setattr("taskquorum_server.backlog.capacity.MEASURED_S", 0)
+    monkeypatch.setattr("taskquorum_server._native.free_memory_at_once", lambda is_tight: None)
+    resize({"memory.max": 1024 * MIB})
+    async with serve_api() as api:
+        api.native.waiting = (1_000, 300 * MIB, None)
+        for limit_mib, status in [(1024, 202), (512, 507), (1024, 202)]:
+            resize({"memory.max": limit_mib * MIB})
+            api.assembly.capacity.check()
+            assert (await api.call("POST", "/tasks/distributed", {"task_type": "t"})).status == status
+            assert api.assembly.capacity.read().limit == limit_mib * MIB
 
 
 @pytest.mark.parametrize("value", ["512", "2Gi", "-1"])
@@ -46,12 +94,12 @@ def test_a_limit_that_is_no_number_of_bytes_is_refused(value):
 
 
 class Process:
-    """A node with a limit of 1 GiB, whose memory and backlog a test sets."""
+    """A node with a limit of 1 GiB by default, whose memory and backlog a test sets."""
 
-    def __init__(self, api):
+    def __init__(self, api, memory_bytes=1024 * MIB):
         self.api = api
         self.now = 0
-        self.capacity = Capacity(api.node, 1024 * MIB, lambda: self.now, lambda function: None)
+        self.capacity = Capacity(api.node, memory.Limit(memory_bytes), lambda: self.now, lambda function: None)
 
     def is_full(self, used_mib, backlog_mib, tasks=0):
         self.now += 1
@@ -68,6 +116,16 @@ async def test_memory_that_the_process_has_kept_is_used_again(api):
     assert process.is_full(used_mib=720, backlog_mib=500)
     assert not process.is_full(used_mib=720, backlog_mib=300)
     assert process.is_full(used_mib=980, backlog_mib=300)
+
+
+async def test_a_backlog_that_fitted_a_higher_limit_is_not_assumed_to_fit_again(api, resize):
+    resize({"memory.max": 2048 * MIB})
+    process = Process(api, memory_bytes=None)
+    assert not process.is_full(used_mib=1200, backlog_mib=1000)
+    assert not process.is_full(used_mib=300, backlog_mib=100)
+    resize({"memory.max": 1024 * MIB})
+    process.capacity.check()
+    assert process.is_full(used_mib=750, backlog_mib=550)
 
 
 async def test_a_node_with_almost_no_tasks_is_never_full(api):

@@ -1,11 +1,14 @@
 """Tests the machine load that an agent reports."""
 
+import errno
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from taskquorum.agent.worker import machine_load
+from taskquorum.common import cgroups
 from taskquorum.common.cgroups import Cgroup
 
 
@@ -52,10 +55,14 @@ def test_a_cgroup_without_limits_reports_no_load(tmp_path: Path) -> None:
     assert (group.cpu(1.0), group.memory()) == (None, None)
 
 
-def version_1(folder: Path, files: dict[str, object]) -> Cgroup:
+def write(folder: Path, files: dict[str, object]) -> None:
     for name, text in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(f"{text}\n")
+
+
+def version_1(folder: Path, files: dict[str, object]) -> Cgroup:
+    write(folder, files)
     (folder / "own").write_text("5:memory:/pod/agent\n4:cpu,cpuacct:/pod/agent\n0::/pod/agent\n")
     return Cgroup(folder, folder / "own")
 
@@ -73,6 +80,7 @@ def test_load_under_cgroup_version_1(tmp_path: Path, limited: str) -> None:
     }
     if limited:
         files |= {f"{controller}/pod/agent/cgroup.procs": 1 for controller in ("cpu", "memory")}
+        files["memory/pod/agent/memory.stat"] = f"hierarchical_memory_limit {1 << 30}"
     group = version_1(tmp_path, files)
     (tmp_path / f"cpuacct/{limited}cpuacct.usage").write_text(str(7 * 10**9))
     assert (group.cpu(2.0), group.memory()) == (0.5, 0.5)
@@ -82,3 +90,75 @@ def test_version_1_without_limits_reports_no_load(tmp_path: Path) -> None:
     files = {"cpu/cpu.cfs_quota_us": -1, "cpu/cpu.cfs_period_us": 100_000, "memory/memory.limit_in_bytes": 9223372036854771712}
     group = version_1(tmp_path, files)
     assert (group.cpu(1.0), group.memory()) == (None, None)
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({"memory.max": 2000, "memory.high": 1000, "memory.current": 500}, 0.5),
+        (
+            {
+                "own": "4:memory:/ecs/a",
+                "memory/memory.stat": "hierarchical_memory_limit 1000",
+                "memory/memory.usage_in_bytes": 500,
+            },
+            0.5,
+        ),
+        ({"memory.max": 2 * cgroups.machine_memory_bytes(), "memory.current": 500}, None),
+    ],
+    ids=["high", "invisible parent", "above the machine"],
+)
+def test_memory_load_is_relative_to_the_lowest_limit(tmp_path: Path, files: dict[str, object], expected: float | None) -> None:
+    write(tmp_path, files)
+    assert Cgroup(tmp_path, tmp_path / "own").memory() == expected
+
+
+@pytest.fixture
+def pass_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
+    clock = SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
+    monkeypatch.setattr(cgroups, "time", clock)
+    monkeypatch.setattr(machine_load, "time", clock)
+
+    def advance(seconds: float) -> None:
+        clock.now_s += seconds
+
+    return advance
+
+
+def test_load_follows_a_resize_within_a_few_seconds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pass_time: Callable[[float], None]
+) -> None:
+    """The container uses half a CPU and 500 bytes throughout."""
+    monkeypatch.setattr(machine_load, "CGROUPS", tmp_path)
+    write(tmp_path, {"cpu.max": "200000 100000", "cpu.stat": "usage_usec 0", "memory.max": 2000, "memory.current": 500})
+    meter = machine_load.Load()
+    used_us = 0
+    for cpus, elapsed_s, expected in [(1, 1, 0.25), (1, 4, 0.5), (4, 4, 0.125)]:
+        used_us += elapsed_s * 500_000
+        write(tmp_path, {"cpu.max": f"{cpus * 100_000} 100000", "cpu.stat": f"usage_usec {used_us}", "memory.max": cpus * 1000})
+        pass_time(elapsed_s)
+        load = meter.read()
+        assert (load["cpu"], load["memory"]) == (expected, expected)
+
+
+def test_a_new_quota_does_not_count_the_time_that_was_used_before_it(tmp_path: Path, pass_time: Callable[[float], None]) -> None:
+    group = Cgroup(tmp_path, tmp_path / "own")
+    write(tmp_path, {"cpu.max": "100000 100000", "cpu.stat": "usage_usec 900000000"})
+    pass_time(4)
+    assert group.cpu(4) is None
+    write(tmp_path, {"cpu.stat": "usage_usec 900500000"})
+    assert group.cpu(1) == 0.5
+
+
+def test_a_process_without_free_file_descriptors_keeps_its_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pass_time: Callable[[float], None]
+) -> None:
+    def fail(file: Path) -> str:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    write(tmp_path, {"memory.max": 1000})
+    group = Cgroup(tmp_path, tmp_path / "own")
+    pass_time(4)
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "read_text", fail)
+        assert group.memory_limit_bytes == 1000

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { tmpdir, totalmem } from "node:os";
 import { dirname, join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { LOAD_METER_SOURCE } from "../src/agent/machine-load.ts";
@@ -9,8 +9,8 @@ type Files = Record<string, string | number>;
 type Load = { cpu: number; memory: number; network: number };
 const LoadMeter: new (root: string) => { read(): Load } = new Function(`return ${LOAD_METER_SOURCE}`)();
 
-/** Returns the load of a machine whose files change from `before` to `after` within one second. */
-function measure(t: TestContext, before: Files, after: Files = {}): Load {
+/** Starts a meter on a machine with the files `before`. The returned function changes files, lets time pass and reads the load. */
+function startMeter(t: TestContext, before: Files): (changes: Files, elapsedMs: number) => Load {
   const root = mkdtempSync(join(tmpdir(), "load-"));
   t.after(() => rmSync(root, { recursive: true }));
   const write = (files: Files): void => {
@@ -23,9 +23,16 @@ function measure(t: TestContext, before: Files, after: Files = {}): Load {
   t.mock.method(performance, "now", () => nowMs);
   write(before);
   const meter = new LoadMeter(`${root}/`);
-  write(after);
-  nowMs += 1_000;
-  return meter.read();
+  return (changes, elapsedMs) => {
+    write(changes);
+    nowMs += elapsedMs;
+    return meter.read();
+  };
+}
+
+/** Returns the load of a machine whose files change from `before` to `after` within one second. */
+function measure(t: TestContext, before: Files, after: Files = {}): Load {
+  return startMeter(t, before)(after, 1_000);
 }
 
 test("without limits, the CPU load is the machine's, and waiting for a disk is idle time", (t) => {
@@ -64,6 +71,59 @@ test("the limits of version 1 cgroups count in a container that sees the host's 
   };
   const after = { "sys/fs/cgroup/cpuacct/cpuacct.usage": 500_000_000 };
   assert.deepEqual(measure(t, before, after), { cpu: 0.25, memory: 0.4, network: 0 });
+});
+
+test("memory.high counts if it is the lowest limit", (t) => {
+  const files = { "sys/fs/cgroup/memory.max": 2000, "sys/fs/cgroup/memory.high": 1000, "sys/fs/cgroup/memory.current": 500 };
+  assert.equal(measure(t, files).memory, 0.5);
+});
+
+test("the version 1 limit of a parent that the container cannot see counts", (t) => {
+  const files = {
+    "proc/self/cgroup": "4:memory:/ecs/task/container",
+    "sys/fs/cgroup/memory/memory.limit_in_bytes": "9223372036854771712",
+    "sys/fs/cgroup/memory/memory.usage_in_bytes": 500,
+    "sys/fs/cgroup/memory/memory.stat": "hierarchical_memory_limit 1000",
+  };
+  assert.equal(measure(t, files).memory, 0.5);
+});
+
+test("the version 1 limit of a visible parent is compared with that parent's usage", (t) => {
+  const pod = "sys/fs/cgroup/memory/pod";
+  const files = {
+    "proc/self/cgroup": "4:memory:/pod/agent",
+    [`${pod}/memory.limit_in_bytes`]: 1000,
+    [`${pod}/memory.usage_in_bytes`]: 800,
+    [`${pod}/agent/cgroup.procs`]: 1,
+    [`${pod}/agent/memory.usage_in_bytes`]: 100,
+    [`${pod}/agent/memory.stat`]: "hierarchical_memory_limit 1000",
+  };
+  assert.equal(measure(t, files).memory, 0.8);
+});
+
+test("a limit above the machine's memory does not count", (t) => {
+  const files = { "sys/fs/cgroup/memory.max": 2 * totalmem(), "sys/fs/cgroup/memory.current": 1 };
+  assert.ok(measure(t, files).memory > 0);
+});
+
+test("the load follows a resize within a few seconds", (t) => {
+  const container = (cpus: number, bytes: number, usedS: number): Files => ({
+    "sys/fs/cgroup/cpu.max": `${cpus * 100_000} 100000`,
+    "sys/fs/cgroup/cpu.stat": `usage_usec ${usedS * 1_000_000}`,
+    "sys/fs/cgroup/memory.max": bytes,
+    "sys/fs/cgroup/memory.current": 500,
+  });
+  const read = startMeter(t, container(2, 2000, 0));
+  assert.deepEqual(read(container(1, 1000, 0.5), 1_000), { cpu: 0.25, memory: 0.25, network: 0 });
+  assert.deepEqual(read(container(1, 1000, 2.5), 4_000), { cpu: 0.5, memory: 0.5, network: 0 });
+  assert.deepEqual(read(container(4, 4000, 4.5), 4_000), { cpu: 0.125, memory: 0.125, network: 0 });
+});
+
+test("a new CPU quota does not count the time that was used before it", (t) => {
+  const read = startMeter(t, { "proc/stat": "cpu  0 0 0 0 0 0 0 0" });
+  const limited = { "sys/fs/cgroup/cpu.max": "100000 100000", "sys/fs/cgroup/cpu.stat": "usage_usec 900000000" };
+  assert.equal(read({ ...limited, "proc/stat": "cpu  10 0 0 90 0 0 0 0" }, 4_000).cpu, 0.1);
+  assert.equal(read({ "sys/fs/cgroup/cpu.stat": "usage_usec 900500000" }, 1_000).cpu, 0.5);
 });
 
 test("the network load is that of the busiest interface except loopback", (t) => {

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
+import errno
+import os
 import sys
+import time
 from pathlib import Path
 
 CGROUPS = Path("/sys/fs/cgroup")
 OWN_CGROUPS = Path("/proc/self/cgroup")
-UNLIMITED_BYTES = 1 << 62
-"""Version 1 of cgroups shows a larger number than this if there is no limit."""
+LIMITS_S = 3.0
+"""How long the limits are used before they are read again, because a running container can be resized."""
+_SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+"""The errors that say nothing about the file that could not be read."""
 
 
 class Cgroup:
@@ -20,28 +26,40 @@ class Cgroup:
     def __init__(self, mount: Path, own: Path) -> None:
         """`mount` is the folder in which the hierarchies are mounted, and `own` is the file that lists the process's cgroups."""
         self._mount = mount
-        quotas = [(quota, group) for group in _groups(mount, own, "cpu") if (quota := _quota(group))]
-        limits = [(limit, group) for group in _groups(mount, own, "memory") if (limit := _memory_limit(group))]
-        self._cpu = min(quotas, default=None)
-        self._memory = min(limits, default=None)
+        self._own = own
+        self._cpu: tuple[float, Path] | None = None
+        self._memory: tuple[int, Path] | None = None
+        self._read_at = float("-inf")
+        self._refresh_limits()
         self._used_us = self._usage_us()
 
     @property
     def memory_limit_bytes(self) -> int | None:
+        """The memory limit, or None if there is none below the machine's memory."""
+        self._refresh_limits()
         return None if self._memory is None else self._memory[0]
 
     def cpu(self, elapsed_s: float) -> float | None:
-        """Returns the share of the CPU quota used since the last call, or None if there is no quota."""
+        """Returns the share of the CPU quota used since the last call.
+
+        Returns None if there is no quota, or if the cgroup that has it was not measured by the last call.
+        """
+        self._refresh_limits()
+        before = self._used_us
+        self._used_us = self._usage_us()
         if self._cpu is None:
             return None
-        before, self._used_us = self._used_us, self._usage_us()
-        return (self._used_us - before) / 1_000_000 / elapsed_s / self._cpu[0]
+        quota, group = self._cpu
+        if group not in before:
+            return None
+        return (self._used_us[group] - before[group]) / 1_000_000 / elapsed_s / quota
 
     def memory(self) -> float | None:
         """Returns the share of the memory limit in use, or None if there is no limit.
 
         The page cache does not count, because the kernel reclaims it before the limit is reached.
         """
+        self._refresh_limits()
         if self._memory is None:
             return None
         limit, group = self._memory
@@ -51,15 +69,31 @@ class Cgroup:
         cached = sum(stat.get(f"total_{name}", stat.get(name, 0)) for name in ("inactive_file", "active_file"))
         return (used - cached) / limit
 
-    def _usage_us(self) -> int:
+    def _refresh_limits(self) -> None:
+        now = time.monotonic()
+        if now - self._read_at < LIMITS_S:
+            return
+        self._read_at = now
+        # A process that has run out of file descriptors keeps its last limits.
+        with contextlib.suppress(OSError):
+            self._cpu = _lowest_quota(_groups(self._mount, self._own, "cpu"))
+            self._memory = _lowest_memory_limit(_groups(self._mount, self._own, "memory"))
+
+    def _usage_us(self) -> dict[Path, int]:
+        """Returns the CPU time of the cgroup that has the quota, by its folder. A resize can make that another cgroup."""
         if self._cpu is None:
-            return 0
+            return {}
         group = self._cpu[1]
         if (used_us := _members(group / "cpu.stat").get("usage_usec")) is not None:
-            return used_us
+            return {group: used_us}
         # Version 1 counts the time in the controller `cpuacct`, which has its own folder.
         below = group.relative_to(self._mount).parts[1:]
-        return (_number(self._mount.joinpath("cpuacct", *below, "cpuacct.usage")) or 0) // 1_000
+        used_ns = _number(self._mount.joinpath("cpuacct", *below, "cpuacct.usage")) or 0
+        return {group: used_ns // 1_000}
+
+
+def machine_memory_bytes() -> int:
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
 def _groups(mount: Path, own_file: Path, controller: str) -> list[Path]:
@@ -76,6 +110,10 @@ def _groups(mount: Path, own_file: Path, controller: str) -> list[Path]:
     return [group, *(above for above in group.parents if above.is_relative_to(root))]
 
 
+def _lowest_quota(groups: list[Path]) -> tuple[float, Path] | None:
+    return min(((quota, group) for group in groups if (quota := _quota(group))), default=None)
+
+
 def _quota(group: Path) -> float | None:
     """Returns the cgroup's CPU quota as a number of processors, or None if it has no limit."""
     quota, _, period = _text(group / "cpu.max").strip().partition(" ")
@@ -85,9 +123,17 @@ def _quota(group: Path) -> float | None:
     return int(quota) / int(period) if quota.isdigit() and period.isdigit() and int(period) else None
 
 
-def _memory_limit(group: Path) -> int | None:
-    limit = _number(group / "memory.max") or _number(group / "memory.limit_in_bytes")
-    return limit if limit and limit < UNLIMITED_BYTES else None
+def _lowest_memory_limit(groups: list[Path]) -> tuple[int, Path] | None:
+    """Returns the lowest limit below the machine's memory, and its cgroup. Of equal limits, the outermost is reached first."""
+    if not groups:
+        return None
+    names = ("memory.max", "memory.high", "memory.limit_in_bytes")
+    limits = [(_number(group / name), group) for group in groups for name in names]
+    # Under version 1, this field also covers the ancestors that a container cannot see.
+    own = groups[0]
+    limits.append((_members(own / "memory.stat").get("hierarchical_memory_limit"), own))
+    machine_bytes = machine_memory_bytes()
+    return min(((limit, group) for limit, group in limits if limit and limit < machine_bytes), default=None)
 
 
 def _number(file: Path) -> int | None:
@@ -102,7 +148,10 @@ def _members(file: Path) -> dict[str, int]:
 
 
 def _text(file: Path) -> str:
+    """Returns the file's text, which is empty if the system does not offer the file."""
     try:
         return file.read_text()
-    except OSError:
+    except OSError as error:
+        if error.errno in _SHORTAGES:
+            raise
         return ""

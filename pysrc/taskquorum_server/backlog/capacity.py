@@ -37,18 +37,20 @@ LEAST_SHARE: Final = 0.02
 class Capacity:
     """Measures this node's capacity, and reports it to the other nodes. Use it on the event loop."""
 
-    def __init__(self, node: Node, limit_bytes: int, clock: Callable[[], float], run_in_thread: Callable[..., object]) -> None:
+    def __init__(self, node: Node, limit: memory.Limit, clock: Callable[[], float], run_in_thread: Callable[..., object]) -> None:
         self.used_bytes: Callable[[], int] = memory.used_bytes
         self._node = node
-        self._limit = limit_bytes
+        self._limit = limit
+        self._limit_bytes = limit.read()
         self._clock = clock
         self._run_in_thread = run_in_thread
-        self._reading = Reading(limit=limit_bytes, own_capacity=limit_bytes, capacity=limit_bytes)
+        self._reading = Reading(limit=self._limit_bytes, own_capacity=self._limit_bytes, capacity=self._limit_bytes)
         self._measured_at = float("-inf")
         self._released_at = float("-inf")
         self._is_tight = False
         self._largest_backlog = 0
-        self._largest_that_fitted = 0
+        self._overhead_at_largest = 0
+        """The memory that the process needed in addition to its largest backlog."""
 
     def read(self) -> Reading:
         """Returns a measurement that is at most `MEASURED_S` old."""
@@ -61,14 +63,15 @@ class Capacity:
         return self._reading
 
     def check(self) -> None:
-        """Reports the capacity to the other nodes, and frees memory if it is scarce. Call it every `CHECK_S`."""
+        """Updates the limit, reports the capacity to the other nodes, and frees scarce memory. Call it every `CHECK_S`."""
+        self._limit_bytes = self._limit.read()
         reading = self.read()
         self._node.native.report_capacity(reading.own_capacity)
-        is_tight = self._limit - reading.used < TIGHT_BYTES
+        is_tight = self._limit_bytes - reading.used < TIGHT_BYTES
         if is_tight != self._is_tight:
             self._is_tight = is_tight
             _native.free_memory_at_once(is_tight)
-        is_scarce = reading.used > self._limit // 2
+        is_scarce = reading.used > self._limit_bytes // 2
         if is_scarce and self._clock() - self._released_at >= RELEASE_S:
             self._released_at = self._clock()
             self._run_in_thread(self._node.native.release_free_memory)
@@ -77,13 +80,14 @@ class Capacity:
         tasks, backlog, others_capacity = self._node.native.backlog()
         used = self.used_bytes()
         needed = used if self._node.is_leader else used + SCHEDULER_TASK_BYTES * tasks
-        allowed = round(self._limit * (1 - HEADROOM_SHARE)) - HEADROOM_BYTES
+        allowed = round(self._limit_bytes * (1 - HEADROOM_SHARE)) - HEADROOM_BYTES
         measured = backlog + allowed - needed
         if backlog >= self._largest_backlog:
             self._largest_backlog = backlog
-            self._largest_that_fitted = min(backlog, measured)
-        reused = round(REUSED_SHARE * self._largest_that_fitted) if used < CRITICAL_SHARE * self._limit else 0
-        least = round(LEAST_SHARE * self._limit)
+            self._overhead_at_largest = needed - backlog
+        largest_that_fits = min(self._largest_backlog, allowed - self._overhead_at_largest)
+        reused = round(REUSED_SHARE * largest_that_fits) if used < CRITICAL_SHARE * self._limit_bytes else 0
+        least = round(LEAST_SHARE * self._limit_bytes)
         own = max(measured, reused, least)
         lowest = min(own, others_capacity or own)
-        return Reading(used, self._limit, backlog, own, lowest, min(least, lowest))
+        return Reading(used, self._limit_bytes, backlog, own, lowest, min(least, lowest))

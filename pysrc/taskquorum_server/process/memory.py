@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from taskquorum.common.cgroups import CGROUPS, OWN_CGROUPS, Cgroup
+from taskquorum.common.cgroups import CGROUPS, OWN_CGROUPS, Cgroup, machine_memory_bytes
 
 _STATM: Final = Path("/proc/self/statm")
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
@@ -20,16 +20,22 @@ _FULL_BUFFERS_MIB: Final = 1024
 """A node with at least this much memory has the store's default buffers, which `_BUFFER_MIB` repeats."""
 
 
+class Limit:
+    """The memory that this process may use. `configured_bytes` is the setting `memory_bytes`."""
+
+    def __init__(self, configured_bytes: int | None) -> None:
+        self._configured_bytes = configured_bytes
+        self._cgroup = Cgroup(CGROUPS, OWN_CGROUPS)
+
+    def read(self) -> int:
+        """Returns the configured limit, or else the lower of the container's current limit and the machine's memory."""
+        return self._configured_bytes or self._cgroup.memory_limit_bytes or machine_memory_bytes()
+
+
 def store_buffers(limit_bytes: int) -> dict[str, int]:
     """Returns the sizes of the store's buffers, as settings of the table `[node]`. They shrink with a small limit."""
     limit_mib = min(limit_bytes >> 20, _FULL_BUFFERS_MIB)
     return {name: max(1, mib * limit_mib // _FULL_BUFFERS_MIB) << 20 for name, mib in _BUFFER_MIB.items()}
-
-
-def default_limit_bytes(mount: Path = CGROUPS, own: Path = OWN_CGROUPS) -> int:
-    """Returns the container's memory limit, or the machine's memory if that is less or there is no limit."""
-    machine_bytes = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
-    return min(machine_bytes, Cgroup(mount, own).memory_limit_bytes or machine_bytes)
 
 
 def used_bytes() -> int:

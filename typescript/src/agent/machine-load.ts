@@ -12,16 +12,15 @@ export const LOAD_METER_SOURCE: string = String.raw`class LoadMeter {
   static INTERVAL_MS_MIN = 250;
   /** The assumed capacity of a network interface in each direction, if the system does not report one. */
   static NETWORK_MBIT = 1000;
-  /** Version 1 of cgroups shows a larger number than this if there is no limit. */
-  static UNLIMITED_BYTES = 2 ** 62;
+  /** How long the limits are used before they are read again, because a running container can be resized. */
+  static LIMITS_MS = 3000;
 
   fs = process.getBuiltinModule("node:fs");
   os = process.getBuiltinModule("node:os");
 
   constructor(root) {
     this.root = root;
-    this.cpuLimit = this.tightestLimit("cpu", (folder) => this.quota(folder));
-    this.memoryLimit = this.tightestLimit("memory", (folder) => this.limitBytes(folder));
+    this.readLimits();
     this.before = this.counters();
   }
 
@@ -29,27 +28,35 @@ export const LOAD_METER_SOURCE: string = String.raw`class LoadMeter {
     const { before } = this;
     const elapsedMs = performance.now() - before.atMs;
     if (this.load !== undefined && elapsedMs < LoadMeter.INTERVAL_MS_MIN) return this.load;
+    if (performance.now() - this.limitsAtMs >= LoadMeter.LIMITS_MS) this.readLimits();
     const now = this.counters();
     const share = (value) => Math.round(Math.min(1, Math.max(0, value || 0)) * 10000) / 10000;
     this.before = now;
     this.load = {
-      cpu: share(this.cpu(before.cpu, now.cpu)),
+      cpu: share(this.cpu(before, now, elapsedMs)),
       memory: share(this.memory()),
       network: share(this.network(before.carried, now.carried, elapsedMs)),
     };
     return this.load;
   }
 
+  readLimits() {
+    this.limitsAtMs = performance.now();
+    this.cpuLimit = this.lowest(this.groups("cpu").map((group) => ({ ...group, limit: this.quota(group.folder) })));
+    this.memoryLimit = this.lowest(this.memoryLimits(this.groups("memory")));
+  }
+
   counters() {
-    const atMs = performance.now();
-    const cpu = this.cpuLimit === undefined ? this.machineTimes() : this.cgroupTimes(atMs);
-    return { atMs, cpu, carried: this.carried() };
+    return { atMs: performance.now(), machine: this.machineTimes(), cgroup: this.cgroupTime(), carried: this.carried() };
   }
 
   // ---- CPU ----
 
-  cpu(before, now) {
-    return (now.busy - before.busy) / (now.total - before.total);
+  cpu(before, now, elapsedMs) {
+    // A resize can move the lowest quota to another cgroup, whose time has not been measured before.
+    const isCgroupMeasured = now.cgroup !== undefined && now.cgroup.folder === before.cgroup?.folder;
+    if (isCgroupMeasured) return (now.cgroup.usedMs - before.cgroup.usedMs) / elapsedMs / this.cpuLimit.limit;
+    return (now.machine.busy - before.machine.busy) / (now.machine.total - before.machine.total);
   }
 
   machineTimes() {
@@ -70,12 +77,14 @@ export const LOAD_METER_SOURCE: string = String.raw`class LoadMeter {
     return sums;
   }
 
-  cgroupTimes(atMs) {
-    const { limit, folder, below } = this.cpuLimit;
+  /** Returns the CPU time of the cgroup that has the quota, or undefined if there is no quota. */
+  cgroupTime() {
+    if (this.cpuLimit === undefined) return undefined;
+    const { folder, below } = this.cpuLimit;
     let usedUs = this.members(folder + "/cpu.stat").get("usage_usec");
     // Version 1 counts the time in the controller cpuacct, which has its own folder.
     usedUs ??= this.number("sys/fs/cgroup/cpuacct/" + below + "/cpuacct.usage") / 1000;
-    return { busy: usedUs / 1000, total: atMs * limit };
+    return { folder, usedMs: usedUs / 1000 };
   }
 
   /** Returns a cgroup's CPU quota as a number of processors. */
@@ -104,9 +113,15 @@ export const LOAD_METER_SOURCE: string = String.raw`class LoadMeter {
     return 1 - this.os.freemem() / this.os.totalmem();
   }
 
-  limitBytes(folder) {
-    const limit = this.number(folder + "/memory.max") || this.number(folder + "/memory.limit_in_bytes");
-    return limit < LoadMeter.UNLIMITED_BYTES ? limit : NaN;
+  /** Returns the limits of these cgroups that are below the machine's memory. */
+  memoryLimits(groups) {
+    const names = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+    const limits = groups.flatMap(({ folder }) => names.map((name) => ({ folder, limit: this.number(folder + "/" + name) })));
+    // Under version 1, this field also covers the ancestors that a container cannot see.
+    const own = groups.at(-1).folder;
+    limits.push({ folder: own, limit: this.members(own + "/memory.stat").get("hierarchical_memory_limit") });
+    const machineBytes = this.orElse(0, () => this.os.totalmem()) || Infinity;
+    return limits.filter(({ limit }) => limit < machineBytes);
   }
 
   // ---- network ----
@@ -137,8 +152,8 @@ export const LOAD_METER_SOURCE: string = String.raw`class LoadMeter {
 
   // ---- cgroups and files ----
 
-  /** Returns the lowest limit of this process's cgroup and its ancestors, with that cgroup's folder, or undefined. */
-  tightestLimit(controller, limitOf) {
+  /** Returns this process's cgroup and its ancestors in the hierarchy that has the controller, the outermost first. */
+  groups(controller) {
     const paths = new Map();
     for (const [, controllers, path] of this.text("proc/self/cgroup").matchAll(/^\d+:([^:\n]*):(.*)$/gm)) {
       for (const name of controllers.split(",")) paths.set(name, path);
@@ -148,14 +163,18 @@ export const LOAD_METER_SOURCE: string = String.raw`class LoadMeter {
     const own = paths.get(isVersion1 ? controller : "") ?? "";
     // In a container, the path may refer to the host's hierarchy, which is not mounted. The container's cgroup is then the root.
     const parts = this.exists(mount + own + "/cgroup.procs") ? own.split("/").filter(Boolean) : [];
-    let tightest;
+    const groups = [];
     for (let depth = 0; depth <= parts.length; depth++) {
       const below = parts.slice(0, depth).join("/");
-      const folder = mount + "/" + below;
-      const limit = limitOf(folder);
-      if (limit > 0 && limit < (tightest?.limit ?? Infinity)) tightest = { limit, folder, below };
+      groups.push({ folder: mount + "/" + below, below });
     }
-    return tightest;
+    return groups;
+  }
+
+  /** Returns the first of the entries with the lowest limit, or undefined if none has a limit. */
+  lowest(entries) {
+    const limited = entries.filter(({ limit }) => limit > 0 && limit < Infinity);
+    return limited.sort((one, other) => one.limit - other.limit)[0];
   }
 
   members(file) {

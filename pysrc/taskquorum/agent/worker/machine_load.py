@@ -40,10 +40,11 @@ class Load:
             mbit = stats.speed if stats is not None and stats.speed > 0 else NETWORK_MBIT
             shares.append(max(received - before[0], sent - before[1]) * 8 / 1_000_000 / elapsed_s / mbit)
         self._carried = carried
+        machine_cpu = psutil.cpu_percent() / 100  # This keeps the baseline current, because a resize can remove the quota.
         cpu = self._cgroup.cpu(elapsed_s)
         memory = self._cgroup.memory()
         return {
-            "cpu": _share(psutil.cpu_percent() / 100 if cpu is None else cpu),
+            "cpu": _share(machine_cpu if cpu is None else cpu),
             "memory": _share(psutil.virtual_memory().percent / 100 if memory is None else memory),
             "network": _share(max(shares)),
         }
