@@ -4,6 +4,9 @@ The first message decides what it does:
 
 * `fail` fails the task.
 * `work` keeps working until the test sets `may_finish`.
+* `silent` reports nothing until the test sets `may_finish`.
+* `status`, `data`, `file` and `reply` put a result into the final status message, a data part, a file part and a direct reply.
+* `nothing` completes without a result.
 * Any other text asks each of `QUESTIONS`, and returns all messages of the task as its artifact.
 """
 
@@ -14,7 +17,7 @@ from typing import Self
 
 import uvicorn
 from a2a import types
-from a2a.helpers import new_task_from_user_message
+from a2a.helpers import new_data_part, new_task_from_user_message, new_text_message
 from a2a.server.agent_execution import AgentExecutor, RequestContext
 from a2a.server.context import ServerCallContext
 from a2a.server.events import EventQueue
@@ -26,6 +29,11 @@ from starlette.applications import Starlette
 from tests.support.waiting import until
 
 QUESTIONS = ["Which language?", "Formal or casual?"]
+ARTIFACTS = {
+    "data": [types.Part(text="In French:"), new_data_part({"greeting": "Bonne journée"})],
+    "file": [types.Part(url="https://example.org/bonjour.pdf")],
+    "nothing": [types.Part(text=""), types.Part(text="")],
+}
 TIMEOUT_S = 60
 ANSWER_DELAY_S = 0.75
 """After an answer, the task requires input for this long with the old question, and then for as long without a question."""
@@ -36,12 +44,14 @@ class RemoteAgent(AgentExecutor):
 
     Attributes:
         messages: The text of each message that has arrived.
-        may_finish: Ends the task `work`.
+        may_finish: Ends the tasks `work` and `silent`.
         may_respond: While it is cleared, a message starts its task, but gets no response.
+        task_ids: The id of each task that the agent has started to work on.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, version: str = "1.0") -> None:
         self.messages: list[str] = []
+        self.task_ids: list[str] = []
         self.may_finish, self.may_respond = threading.Event(), threading.Event()
         self.may_respond.set()
         self._socket = socket.create_server(("127.0.0.1", 0))
@@ -51,14 +61,15 @@ class RemoteAgent(AgentExecutor):
             description="Translates a text.",
             version="1",
             capabilities=types.AgentCapabilities(),
-            supported_interfaces=[types.AgentInterface(url=self.url, protocol_binding="JSONRPC", protocol_version="1.0")],
+            supported_interfaces=[types.AgentInterface(url=self.url, protocol_binding="JSONRPC", protocol_version=version)],
             default_input_modes=["text/plain"],
             default_output_modes=["text/plain"],
             skills=[types.AgentSkill(id="translate", name="Translate", description="Translates a text.", tags=["text"])],
         )
         self._store = InMemoryTaskStore()
         handler = _Handler(agent_executor=self, task_store=self._store, agent_card=card)
-        app = Starlette(routes=[*create_agent_card_routes(card), *create_jsonrpc_routes(handler, "/")])
+        routes = create_jsonrpc_routes(handler, "/", enable_v0_3_compat=version == "0.3")
+        app = Starlette(routes=[*create_agent_card_routes(card), *routes])
         self._server = uvicorn.Server(uvicorn.Config(app, log_config=None, timeout_graceful_shutdown=5))
         self._thread = threading.Thread(target=lambda: asyncio.run(self._serve()), daemon=True)
 
@@ -81,16 +92,27 @@ class RemoteAgent(AgentExecutor):
 
     async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
         task = TaskUpdater(event_queue, context.task_id, context.context_id)
+        text = context.get_user_input()
+        if text == "reply":
+            return await event_queue.enqueue_event(new_text_message("Bonjour"))
         if context.current_task:
             await asyncio.sleep(ANSWER_DELAY_S)
             await task.add_artifact([types.Part(text="A draft")], artifact_id="translation")
             await asyncio.sleep(ANSWER_DELAY_S)
         else:
+            self.task_ids.append(context.task_id)
+            if text == "silent":
+                await asyncio.to_thread(self.may_finish.wait, TIMEOUT_S)
             await event_queue.enqueue_event(new_task_from_user_message(context.message))
         await task.start_work()
-        if self.messages[0] == "fail":
+        if text in ARTIFACTS:
+            await task.add_artifact(ARTIFACTS[text])
+            return await task.complete()
+        if text == "status":
+            return await task.complete(task.new_agent_message([types.Part(text="Bonjour")]))
+        if text == "fail":
             return await task.failed(task.new_agent_message([types.Part(text="The dictionary is missing.")]))
-        if self.messages[0] == "work":
+        if text in ("work", "silent"):
             await asyncio.to_thread(self.may_finish.wait, TIMEOUT_S)
         elif len(self.messages) <= len(QUESTIONS):
             return await task.requires_input(task.new_agent_message([types.Part(text=QUESTIONS[len(self.messages) - 1])]))

@@ -26,6 +26,8 @@ GUIDE = ROOT / "docs" / "guides" / "fleets.md"
 TIMEOUT_S = 60
 LEASE_S = 8
 """Some tests wait for the lease of a killed agent to expire."""
+SILENCE_S = 6
+"""How long a remote agent stays silent. It is longer than the default timeout of httpx."""
 
 Start = Callable[..., Process]
 
@@ -58,8 +60,9 @@ def start(cluster: LocalCluster, tmp_path: Path) -> Iterator[Start]:
 
 
 @pytest.fixture
-def remote(monkeypatch: pytest.MonkeyPatch) -> Iterator[RemoteAgent]:
-    with RemoteAgent() as agent:
+def remote(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[RemoteAgent]:
+    """Returns a remote agent. An indirect parameter chooses its version of the protocol."""
+    with RemoteAgent(getattr(request, "param", "1.0")) as agent:
         monkeypatch.setenv("A2A_URL", agent.url)
         yield agent
 
@@ -215,15 +218,57 @@ def test_an_answer_is_not_repeated_if_the_bridge_dies_while_sending(client: Clie
     assert remote.messages == ["Good morning", "French"]
 
 
-def test_a_failed_remote_task_fails_the_task(client: Client, remote: RemoteAgent, start: Start) -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize("remote", ["0.3"], indirect=True)
+def test_a_person_decides_about_a_message_that_cannot_be_found(client: Client, remote: RemoteAgent, start: Start) -> None:
+    bridge = start("bridge-1", "bridge.py")
+    task = client.submit(Task("translate", "silent"))
+    until(lambda: remote.task_ids, "the message arrives", TIMEOUT_S)
+    bridge.stop()
+    start("bridge-2", "bridge.py")
+    has_arrived = next_question(client, task.id)
+    remote.may_finish.set()
+    until(lambda: remote.states() == ["COMPLETED"], "the remote task completes", TIMEOUT_S)
+    client.give_input(task.id, True, question=has_arrived["id"])
+    which_task = next_question(client, task.id)
+    assert which_task["prompt"] == "What is the remote task's id?"
+    client.give_input(task.id, remote.task_ids[0], question=which_task["id"])
+    assert client.wait(task.id, timeout_s=TIMEOUT_S).result == "silent"
+    assert remote.messages == ["silent"]
+
+
+@pytest.mark.slow
+def test_a_silent_remote_agent_gets_the_message_once(client: Client, remote: RemoteAgent, start: Start) -> None:
     start("bridge", "bridge.py")
-    task = client.wait(client.submit(Task("translate", "fail")).id, timeout_s=TIMEOUT_S)
-    assert (task.status, task.error["code"]) == ("failed", "remote_failed")
-    assert task.error["message"] == "FAILED: The dictionary is missing."
-    assert remote.messages == ["fail"]
+    task = client.submit(Task("translate", "silent"))
+    until(lambda: remote.task_ids, "the message arrives", TIMEOUT_S)
+    with pytest.raises(TimeoutError):
+        client.wait(task.id, until="input_required", timeout_s=SILENCE_S)
+    remote.may_finish.set()
+    done = client.wait(task.id, timeout_s=TIMEOUT_S)
+    assert (done.result, done.raw["attempts"], remote.messages) == ("silent", 1, ["silent"])
 
 
-@pytest.mark.parametrize("moment", ["sending", "working", "asking"])
+def test_every_kind_of_remote_outcome_reaches_the_task(client: Client, remote: RemoteAgent, start: Start) -> None:
+    results = {
+        "status": "Bonjour",
+        "reply": "Bonjour",
+        "data": 'In French:\n{"greeting": "Bonne journée"}',
+        "file": '{"url": "https://example.org/bonjour.pdf"}',
+    }
+    errors = {
+        "fail": ("remote_failed", "FAILED: The dictionary is missing."),
+        "nothing": ("no_remote_result", "The remote agent completed without a result. Check its log."),
+    }
+    start("bridge", "bridge.py")
+    submitted = {text: client.submit(Task("translate", text)) for text in [*results, *errors]}
+    ended = {text: client.wait(task.id, timeout_s=TIMEOUT_S) for text, task in submitted.items()}
+    assert {text: ended[text].result for text in results} == results
+    assert {text: (ended[text].error["code"], ended[text].error["message"]) for text in errors} == errors
+    assert sorted(remote.messages) == sorted(submitted)
+
+
+@pytest.mark.parametrize(("moment", "remote"), [("sending", "1.0"), ("working", "0.3"), ("asking", "0.3")], indirect=["remote"])
 @pytest.mark.slow_cases
 def test_cancelling_the_task_cancels_the_remote_task(moment: str, client: Client, remote: RemoteAgent, start: Start) -> None:
     bridge = start("bridge-1", "bridge.py")
