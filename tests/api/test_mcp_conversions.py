@@ -34,6 +34,28 @@ def test_a_type_that_is_named_like_another_ones_tool_does_not_take_it_over() -> 
     assert names[name] == "a.b" and len(names) == 2
 
 
+def test_the_header_keyword_is_not_listed_but_names_and_data_like_it_are() -> None:
+    def schema(keyword: dict[str, str]) -> dict[str, Any]:
+        data = {"x-mcp-header": "Region"}
+        text = TEXT | keyword
+        properties = {
+            "x-mcp-header": text,
+            "default": text,
+            "list": {"type": "array", "items": {"anyOf": [text]}},
+            "nested": {"type": "object", "properties": {"enum": text}, "dependentRequired": {"x-mcp-header": ["enum"]}},
+            "data": {"const": data, "default": data, "enum": [data], "examples": [data]},
+        }
+        return {"type": "object", "properties": properties, "$defs": {"x-mcp-header": text}}
+
+    listed = published.listed_schema(json.dumps(schema({"x-mcp-header": "Region"})).encode())
+    assert json.loads(bytes(listed)) == published.input_schema(schema({}))
+
+
+def test_the_header_keyword_is_not_listed_for_data_that_is_not_an_object() -> None:
+    listed = published.listed_schema(b'{"type": "string", "x-mcp-header": "Region"}')
+    assert json.loads(bytes(listed))["properties"]["data"] == TEXT
+
+
 @given(st.text())
 def test_any_name_survives_a_header(name: str) -> None:
     assert to_header(name).isascii() and to_header(name).isprintable() and from_header(to_header(name)) == name

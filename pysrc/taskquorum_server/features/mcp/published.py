@@ -31,6 +31,12 @@ _FLAT_KEYWORDS: Final = frozenset(
     {"type", "properties", "required", "additionalProperties", "title", "description", "$schema", "$comment", *DEFINITIONS}
 )
 """The keywords whose meaning does not change when the property `key` is added to a schema."""
+_DATA_KEYWORDS: Final = frozenset({"const", "default", "enum", "examples"})
+"""The keywords that hold data instead of schemas."""
+_NAMING_KEYWORDS: Final = frozenset(
+    {"properties", "patternProperties", "dependentSchemas", "dependentRequired", "dependencies", *DEFINITIONS}
+)
+"""The keywords that hold an object whose keys are names instead of keywords."""
 
 
 class _Wrapped(Arguments):
@@ -93,7 +99,31 @@ def input_schema(schema: Mapping[str, Any] | None) -> dict[str, Any]:
 @functools.lru_cache(maxsize=512)
 def listed_schema(stored: bytes) -> Raw | None:
     """Returns `input_schema` for the JSON of a stored schema, or None if that is invalid, which would break the whole list."""
-    return None if mistake_in(stored) else Raw(msgspec.json.encode(input_schema(msgspec.json.decode(stored))))
+    if mistake_in(stored):
+        return None
+    schema = input_schema(msgspec.json.decode(stored))
+    return Raw(msgspec.json.encode(_without_header_keyword(schema)))
+
+
+def _without_header_keyword(part: Any) -> Any:
+    """Removes the keyword `x-mcp-header` from a schema.
+
+    The keyword makes clients copy an argument into an `Mcp-Param-*` header. A gateway could then trust that header, although the
+    node does not compare it with the body.
+    """
+    if isinstance(part, list):
+        return [_without_header_keyword(item) for item in part]
+    if not isinstance(part, dict):
+        return part
+    kept = {}
+    for keyword, value in part.items():
+        if keyword in _DATA_KEYWORDS:
+            kept[keyword] = value
+        elif keyword in _NAMING_KEYWORDS and isinstance(value, dict):
+            kept[keyword] = {name: _without_header_keyword(schema) for name, schema in value.items()}
+        elif keyword != "x-mcp-header":
+            kept[keyword] = _without_header_keyword(value)
+    return kept
 
 
 def _typed(part: dict[str, Any]) -> dict[str, Any]:
