@@ -1,6 +1,8 @@
 """A small S3 server on loopback. Tests can change its objects, and make it reject or delay requests."""
 
+import base64
 import contextlib
+import hashlib
 import re
 import threading
 from collections.abc import Iterator
@@ -12,10 +14,16 @@ NAME = "blobs"
 
 
 class MockBucket:
-    """Serves one bucket. Like older S3-compatible stores, it rejects uploads that carry a CRC32 checksum."""
+    """Serves one bucket.
+
+    Like older S3-compatible stores, it rejects uploads that carry a CRC32 checksum. Like a bucket with Object Lock, it rejects
+    uploads without Content-MD5.
+    """
 
     def __init__(self) -> None:
         self.objects: dict[str, bytes] = {}
+        self.parts: dict[str, dict[int, bytes]] = {}
+        """The parts of each unfinished multipart upload, by key and part number."""
         self.calls: list[str] = []
         """Names of the S3 operations that were requested, such as `PutObject`."""
         self.refused: dict[str, tuple[int, str]] = {}
@@ -61,20 +69,39 @@ class _Handler(BaseHTTPRequestHandler):
         key = unquote(url.path).removeprefix(f"/{NAME}").lstrip("/")
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         names = {"GET": "GetObject" if key else "ListObjects", "PUT": "PutObject", "DELETE": "DeleteObject"}
+        query = parse_qs(url.query, keep_blank_values=True)
+        if "uploads" in query:
+            names = {"POST": "CreateMultipartUpload"}
+        elif "uploadId" in query:
+            names = {"PUT": "UploadPart", "POST": "CompleteMultipartUpload", "DELETE": "AbortMultipartUpload"}
         bucket.calls.append(call := names.get(self.command, "DeleteObjects"))
         bucket.regions.add(self.headers["Authorization"].split("/")[2])
         if call in bucket.refused:
             self._fail(*bucket.refused[call])
         elif call == "ListObjects":
-            prefix = parse_qs(url.query).get("prefix", [""])[0]
+            prefix = query.get("prefix", [""])[0]
             items = "".join(f"<Contents><Key>{key}</Key></Contents>" for key in list(bucket.objects) if key.startswith(prefix))
             self._respond(200, f"<ListBucketResult>{items}</ListBucketResult>".encode())
         elif call == "GetObject":
             self._get(key)
-        elif call == "PutObject" and "x-amz-checksum-crc32" in self.headers:
+        elif self.command == "PUT" and "x-amz-checksum-crc32" in self.headers:
             self._fail(403, "SignatureDoesNotMatch")
+        elif self.command == "PUT" and self.headers["Content-MD5"] != base64.b64encode(hashlib.md5(body).digest()).decode():
+            self._fail(400, "InvalidRequest")
         elif call == "PutObject":
             bucket.objects[key] = body
+            self._respond(200, b"")
+        elif call == "CreateMultipartUpload":
+            bucket.parts[key] = {}
+            self._respond(200, b"<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>")
+        elif call == "UploadPart":
+            bucket.parts[key][int(query["partNumber"][0])] = body
+            self._respond(200, b"")
+        elif call == "CompleteMultipartUpload":
+            bucket.objects[key] = b"".join(part for _, part in sorted(bucket.parts.pop(key).items()))
+            self._respond(200, b"<CompleteMultipartUploadResult/>")
+        elif call == "AbortMultipartUpload":
+            del bucket.parts[key]
             self._respond(200, b"")
         else:
             bucket.may_delete.wait(120)
@@ -98,5 +125,6 @@ class _Handler(BaseHTTPRequestHandler):
     def _respond(self, status: int, body: bytes) -> None:
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
+        self.send_header("ETag", '"unchecked"')
         self.end_headers()
         self.wfile.write(body)

@@ -66,7 +66,7 @@ STATUSES: Final = {
     422: ("Not valid", "The request is well formed, but its content is invalid. `field` shows where the problem is."),
     429: ("Too many requests", "A limit has been reached for now. The request had no effect."),
     431: ("Header fields too large", "The request has too many headers, or they are too large."),
-    500: ("Internal error", "The request failed because of a bug in taskquorum."),
+    500: ("Internal error", "The request failed because of a bug in taskquorum, or because the blob bucket refused it."),
     502: ("Bad gateway", "A service that the node depends on has failed."),
     503: ("Unavailable", "The node cannot serve the request now. It had no effect, unless the code is `outcome_unknown`."),
     505: ("HTTP version not supported", "The API uses HTTP/1.1."),
@@ -82,8 +82,8 @@ MEANINGS: Final = {
         "The uploaded data does not have the SHA-256 that you announced, and was discarded. Check the hash and upload it again."
     ),
     "blob_unavailable": (
-        "The blob could not be read from or written to a disk, the bucket or another node. Retry, and check the node's log if "
-        "this continues."
+        "The blob could not be read from or written to a disk, the bucket or another node. After a 503, retry, and check the "
+        "node's log if this continues. A 500 means that the bucket has refused an upload, so correct its settings first."
     ),
     "body_too_large": (
         "The request body, or one task in a batch, is too large. Upload large data as a [blob](../guides/files.md)."

@@ -1,14 +1,16 @@
 """Tests a blob bucket that loses objects, rejects requests, deletes slowly or is configured incorrectly."""
 
 import asyncio
+import random
 import shutil
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from taskquorum import Blob, Client, GoneError, ServerUnreachableError
+from taskquorum import Blob, Client, GoneError, ProblemError, ServerUnreachableError
 from taskquorum.errors import ConfigError
 from taskquorum_server.features.blobs.bucket import check_settings
 from taskquorum_server.features.blobs.bucket_deletions import MOVE_CHECK_S
@@ -53,6 +55,36 @@ def test_the_settings_are_checked_and_used(setup: Setup, monkeypatch: pytest.Mon
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "127.0.0.1:9000")
     with pytest.raises(ConfigError, match=r"AWS_ENDPOINT_URL_S3 must be a URL .* got '127\.0\.0\.1:9000'"):
         check_settings()
+
+
+@pytest.mark.parametrize(("size", "call"), [(0, "PutObject"), (100, "PutObject"), (9 << 20, "UploadPart")])
+def test_uploads_have_the_checksum_that_object_lock_requires(setup: Setup, size: int, call: str) -> None:
+    bucket, _, client = setup
+    content = random.Random(size).randbytes(size)
+    blob = client.upload_blob(content)
+    assert bucket.objects[bucket.key_of(blob.sha256)] == content
+    assert call in bucket.calls
+
+
+@pytest.mark.parametrize(("status", "code"), [(400, "InvalidRequest"), (403, "AccessDenied"), (404, "NoSuchBucket")])
+def test_a_refused_upload_fails_at_once_and_says_what_to_do(setup: Setup, status: int, code: str) -> None:
+    bucket, _, client = setup
+    bucket.refused["PutObject"] = (status, code)
+    with pytest.raises(ProblemError, match=rf"s3://blobs refused the upload: .*{code}.* Check the bucket's name and policy"):
+        client.upload_blob(code.encode())
+    assert bucket.calls.count("PutObject") == 1
+    bucket.refused.clear()
+    assert client.read_blob(client.upload_blob(code.encode())) == code.encode()
+
+
+def test_an_upload_outlasts_a_temporary_error_of_the_bucket(setup: Setup) -> None:
+    bucket, _, client = setup
+    bucket.refused["PutObject"] = (400, "IncompleteBody")
+    with ThreadPoolExecutor() as pool:
+        uploading = pool.submit(client.upload_blob, b"temporary")
+        until(lambda: bucket.calls.count("PutObject") > 1, "the upload is retried")
+        bucket.refused.clear()
+        assert client.read_blob(uploading.result()) == b"temporary"
 
 
 @pytest.mark.parametrize("noticed_by", ["read", "upload", "verify"])

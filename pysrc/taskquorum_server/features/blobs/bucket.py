@@ -6,6 +6,7 @@ the standard AWS sources (`AWS_ACCESS_KEY_ID`, `AWS_ENDPOINT_URL_S3`, profiles a
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import hashlib
 import os
@@ -14,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from taskquorum.errors import ConfigError
+from taskquorum.errors import ConfigError, ProblemError
 from taskquorum_server._native import BLOB_CHUNK_BYTES_MAX
 
 CONNECT_S: Final = 5
@@ -25,6 +26,11 @@ CONNECTIONS_MAX: Final = 32
 DELETIONS_MAX: Final = 1_000
 """Maximum number of keys that S3 accepts in one DeleteObjects request."""
 _CHECKSUM_SETTINGS: Final = ("request_checksum_calculation", "response_checksum_validation")
+_REFUSAL_STATUSES: Final = frozenset({301, 400, 401, 403, 404, 405, 411, 413, 501})
+_TEMPORARY_CODES: Final = frozenset(
+    {"BadDigest", "ExpiredToken", "IncompleteBody", "NoSuchUpload", "RequestTimeout", "SlowDown", "TokenRefreshRequired"}
+)
+"""S3's codes for errors that a retry can fix, although they may have the status of a refusal."""
 
 
 class ObjectMissingError(OSError):
@@ -60,11 +66,18 @@ class Bucket:
             client.list_objects_v2(Bucket=self._bucket, Prefix=self._key(""), MaxKeys=1)
 
     def put(self, path: Path, name: str) -> None:
+        """Uploads a file. Raises ProblemError if the upload cannot succeed until an operator changes the settings."""
         with self._client() as client:
+            from boto3.exceptions import S3UploadFailedError
             from boto3.s3.transfer import TransferConfig
 
             parts = TransferConfig(max_concurrency=PARTS_AT_ONCE, preferred_transfer_client="classic")
-            client.upload_file(str(path), self._bucket, self._key(name), Config=parts, Callback=self._check_open)
+            try:
+                client.upload_file(str(path), self._bucket, self._key(name), Config=parts, Callback=self._check_open)
+            except S3UploadFailedError as error:
+                if _is_refusal(error.__context__):
+                    raise self._refused(error.__context__) from error
+                raise
 
     def read(self, name: str, start: int, stop: int) -> Iterator[bytes]:
         with self._client() as client:
@@ -115,6 +128,16 @@ class Bucket:
                 return list(names)
             return [error["Key"].removeprefix(self._key("")) for error in answer.get("Errors", ())]
 
+    def _refused(self, reason: BaseException | None) -> ProblemError:
+        # A client raises a 500 at once, whereas it would retry a 503. An agent retries both, and so keeps its task's result.
+        return ProblemError(
+            f"the bucket {self._url} refused the upload: {reason}. Check the bucket's name and policy and the node's AWS "
+            "credentials, then upload again. If the store asks for a checksum, set "
+            "AWS_REQUEST_CHECKSUM_CALCULATION=when_supported on the nodes",
+            status=500,
+            code="blob_unavailable",
+        )
+
     def _key(self, name: str) -> str:
         return f"{self._prefix.strip('/')}/{self._cluster_id():016x}/{name}".lstrip("/")
 
@@ -158,9 +181,37 @@ class Bucket:
         # AWS's other tools read AWS_REGION, but boto3 does not.
         region = os.environ.get("AWS_DEFAULT_REGION") or os.environ.get("AWS_REGION") or None
         try:
-            return boto3.session.Session(botocore_session=session, region_name=region).client("s3", config=config)
+            client = boto3.session.Session(botocore_session=session, region_name=region).client("s3", config=config)
         except ValueError as error:
             raise OSError(
                 f"cannot connect to {self._url} because the AWS settings are not valid: {error}. Check the node's AWS_* "
                 "variables and profile"
             ) from error
+        sends_checksums = client.meta.config.request_checksum_calculation == "when_supported"
+        is_directory_bucket = self._bucket.endswith("--x-s3")  # These buckets refuse Content-MD5, and have no Object Lock.
+        if not sends_checksums and not is_directory_bucket:
+            for operation in ("PutObject", "UploadPart"):
+                client.meta.events.register(f"before-call.s3.{operation}", _add_content_md5)
+        return client
+
+
+def _add_content_md5(params: dict[str, Any], **_: Any) -> None:
+    """Adds Content-MD5 to an upload request. Object Lock requires a checksum, and compatible stores accept this one."""
+    body = params["body"]
+    start = body.tell()
+    digest = hashlib.md5(usedforsecurity=False)
+    while chunk := body.read(BLOB_CHUNK_BYTES_MAX):
+        digest.update(chunk)
+    body.seek(start)
+    params["headers"]["Content-MD5"] = base64.b64encode(digest.digest()).decode()
+
+
+def _is_refusal(error: BaseException | None) -> bool:
+    """Returns whether the store would respond to a retry with the same error."""
+    from botocore.exceptions import ClientError
+
+    if not isinstance(error, ClientError):
+        return False
+    status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+    code = error.response.get("Error", {}).get("Code")
+    return status in _REFUSAL_STATUSES and code not in _TEMPORARY_CODES
