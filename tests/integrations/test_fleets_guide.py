@@ -5,10 +5,12 @@
 
 import contextlib
 import json
+import re
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import jsonschema
 import pytest
 
 from taskquorum import Client, Task
@@ -134,6 +136,42 @@ def test_tool_calls_are_children_and_a_new_supervisor_repeats_no_model_call(
     assert "Find a hotel in a city." in json.dumps(asked.body["tools"])
     assert all(result in json.dumps(told.body) for result in results)
     assert client.cost(task.id)["total"]["money"] == provider.charged["money"] + 30_000
+
+
+def test_any_task_type_becomes_a_tool_that_providers_accept(
+    client: Client, provider: FakeProvider, cluster: LocalCluster, tmp_path: Path
+) -> None:
+    city = {"type": "object", "properties": {"city": {"type": "string"}}, "required": ["city"]}
+    schemas_and_data = {
+        "web.search": ({"type": "string"}, "hotels"),
+        "web_search": (city, {"city": "Rome"}),
+        "web:search": ({"type": "array", "items": {"$ref": "#/$defs/City"}, "$defs": {"City": city}}, [{"city": "Oslo"}]),
+        "3d": ({"type": "array", "items": {"anyOf": [{"type": "integer"}, {"$ref": "#"}]}}, [1, [2]]),
+        "untyped": (None, {"any": "thing"}),
+        "choice": (city | {"anyOf": [{"required": ["city"]}]}, {"city": "Bern"}),
+    }
+    names = ["web_search", "web_search_2", "web_search_3", "_3d", "untyped", "choice"]
+    calls = []
+    for name, (task_type, (schema, data)) in zip(names, schemas_and_data.items(), strict=True):
+        client.publish_task_type(task_type, input_schema=schema)
+        calls.append((name, data if schema == city else {"data": data}))
+    provider.script = lambda request: Reply("Done.") if request.turn else Reply(tool_calls=calls)
+    (code,) = [block.code for block in read_blocks(GUIDE) if block.title == "supervisor.py"]
+    supervisor = tmp_path / "supervisor.py"
+    supervisor.write_text(code.replace('["find_flight", "find_hotel"]', repr(list(schemas_and_data))))
+
+    with Process([sys.executable, str(supervisor)], environment={"TASKQUORUM_SERVER": cluster.url}):
+        task = client.submit(Task("plan_trip", "Anywhere"))
+        until(lambda: len(children(client, task.id)) == len(calls), "each tool call has started a child", TIMEOUT_S)
+
+    sent = {child.raw["task_type"]: child.raw["task_data"] for child in children(client, task.id)}
+    assert sent == {task_type: data for task_type, (_, data) in schemas_and_data.items()}
+    tools = provider.requests[0].tools
+    assert list(tools) == names
+    for name, arguments in calls:
+        assert re.fullmatch(r"[A-Za-z_][A-Za-z0-9_-]{0,63}", name)
+        assert tools[name]["type"] == "object" and "anyOf" not in tools[name]
+        jsonschema.validate(arguments, tools[name])
 
 
 @pytest.mark.slow
