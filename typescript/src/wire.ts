@@ -71,6 +71,10 @@ export interface components {
             devices?: {
                 [key: string]: number[];
             };
+            /** @description The amounts that the task needs, which say how much of each device it may use. Present only together with `devices`. */
+            resources?: {
+                [key: string]: number;
+            };
             clone_of?: string;
             /** @description True if the previous attempt ended without a report from its agent. The agent must list this attempt under `begun` in a report, and wait for the response, before it calls the task function. */
             confirm_start?: boolean;

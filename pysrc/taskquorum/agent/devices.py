@@ -5,11 +5,15 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Collection, Mapping
+from fractions import Fraction
 from typing import Any, Final
 
 GPU_RESOURCE: Final = "gpu_milli"
 CUDA_VARIABLE: Final = "CUDA_VISIBLE_DEVICES"
 _DEVICE_SUFFIX: Final = "/device"
+
+type Shares = dict[tuple[str, int], Fraction]
+"""The fraction of each device that is in use, by the device's resource and number."""
 
 log = logging.getLogger("taskquorum.agent")
 
@@ -18,6 +22,17 @@ def devices_of(assignment: Mapping[str, Any]) -> list[int]:
     """Returns the numbers of the attempt's GPUs, or else those of the divided resource whose name comes first."""
     by_resource = assignment.get("devices") or {}
     return list(by_resource.get(_main_resource(by_resource), ()))
+
+
+def shares_of(assignment: Mapping[str, Any], offered: Mapping[str, int]) -> Shares:
+    """Returns the attempt's shares on an agent with the resources `offered`. Nodes of 0.8.0 send no amounts."""
+    amounts = assignment.get("resources") or {}
+    shares: Shares = {}
+    for resource, numbers in (assignment.get("devices") or {}).items():
+        size = offered[resource + _DEVICE_SUFFIX]
+        for number in numbers:
+            shares[resource, number] = Fraction(min(amounts.get(resource, size), size), size)
+    return shares
 
 
 class CudaDevices:

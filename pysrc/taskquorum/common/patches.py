@@ -27,6 +27,7 @@ class Patch(Enum):
     TOOL_RUNNER = ("_run_tool", "_run_toolset_member")  # integrations/anthropic/tool_runner.py
     TOOL_NODE = ("_execute_tool_sync", "_execute_tool_async")  # integrations/langgraph/tools.py
     LOGGING = ("isEnabledFor", "handle")  # agent/runner/task_logs.py
+    DEVICES = ("__setitem__", "__delitem__")  # agent/isolation/child.py
 
     # These change only the event loop on which an agent runs.
     TIMERS = ("call_at", "call_later")  # agent/runtime/timers.py

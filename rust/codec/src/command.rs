@@ -334,6 +334,7 @@ impl Body {
                 txn.overtaken_keys.clear();
             }
             Self::FireSchedule(fire) => fire.dropped = 0,
+            Self::Progress(progress) => progress.starts_in_ms = None,
             _ => {}
         }
     }

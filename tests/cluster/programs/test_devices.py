@@ -19,8 +19,8 @@ JOBS = """
 import asyncio, os, pathlib
 from taskquorum.agent.replay.waits import KEEP_FROM_ENTRIES
 
-AT_IMPORT = os.environ.get("CUDA_VISIBLE_DEVICES")
 os.environ["CUDA_VISIBLE_DEVICES"] = "GPU-a, GPU-b"
+AT_IMPORT = os.environ["CUDA_VISIBLE_DEVICES"]
 starts = []
 
 def show(ctx, data):
@@ -41,6 +41,13 @@ async def moves(ctx, data):
         await ctx.step("count", abs, number)
     await ctx.wait_for_signal("go")
     return {"before": before, "after": await ctx.step("after", look), "outside": outside, "starts": len(starts)}
+
+async def meets(ctx, data):
+    folder = pathlib.Path(os.environ["FOLDER"])
+    (folder / f"{ctx.task_id}.here").touch()
+    while len(list(folder.glob("*.here"))) < data:
+        await asyncio.sleep(0.02)
+    return os.getpid()
 
 async def rates(ctx, data):
     ctx.set_quality(1)
@@ -96,8 +103,21 @@ def test_a_process_is_reused_only_for_the_same_gpus(commands):
     assert [result["visible"] for result in results] == ["GPU-a", "GPU-a,GPU-b", "GPU-a", ""]
     assert [result["at_import"] for result in results] == ["GPU-a", "GPU-a,GPU-b", "GPU-a", ""]
     one, both, one_again, none = (result["pid"] for result in results)
-    assert one == one_again and len({one, both, none}) == 3
-    assert not psutil.pid_exists(both), "two slots keep two processes"
+    assert len({one, both, one_again, none}) == 4
+    assert [psutil.pid_exists(pid) for pid in (one, both, one_again)] == [False, False, True]
+    assert commands.run(resources=ONE_GPU).result["pid"] == one_again
+
+
+def test_idle_processes_stay_only_while_their_shares_fit(commands):
+    start(commands, "meets", "--resource", "chip=4", "--resource", "chip/device=4", "--slots", "4", "--isolation", "process")
+    halves = [commands.submit(2, resources={"chip": 2}) for _ in range(2)]
+    pids = {commands.client.wait(task_id, timeout_s=WAIT_S).result for task_id in halves}
+    assert commands.run(0, resources={"chip": 2}).result in pids
+    assert sum(map(psutil.pid_exists, pids)) == 2
+    whole = commands.run(0, resources={"chip": 4}).result
+    assert [pid for pid in pids if psutil.pid_exists(pid)] == [whole]
+    assert commands.run(0, resources={"chip": 1}).result != whole
+    assert not psutil.pid_exists(whole)
 
 
 def test_the_option_is_refused_where_tasks_share_a_process(commands):

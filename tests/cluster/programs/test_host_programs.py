@@ -286,6 +286,8 @@ if os.getpid() != {agent}:
 def job(ctx, data):
     with (here / "runs").open("a") as runs:
         print(data, file=runs)
+    if data == "slow":
+        time.sleep(60)
     return os.getpid()
 """
 
@@ -302,38 +304,50 @@ def slow_job(site, tmp_path, monkeypatch, request):
     return job
 
 
-def test_a_timeout_leaves_a_process_that_is_still_importing_for_the_next_attempt(site, tmp_path, slow_job):
-    for _ in range(3):
-        assert_failed(site.run(slow_job, "too late", retry=1, run_ms=500), "timeout")
+def abandon_import(site, tmp_path, slow_job):
+    """Leaves an idle process that is still importing the function, and returns its id."""
+    task = site.submit(slow_job, "killed")
     importer = started_program(tmp_path / "importers")
+    site.client.cancel(task, kill=True)
+    assert site.finish(task).status == "cancelled"
+    return importer
+
+
+def test_an_import_does_not_count_against_the_timeout(site, tmp_path, slow_job):
+    task = site.submit(slow_job, "in time", retry=1, run_ms=1_500)
+    importer = started_program(tmp_path / "importers")
+    site.finish(site.client.submit(Task("never served", queue_ms=2_000)).id)  # This lets more than run_ms pass in the cluster.
     (tmp_path / "imported").touch()
-    assert result_of(site.run(slow_job, "in time")) == importer
-    assert (tmp_path / "runs").read_text() == "in time\n"
+    assert result_of(site.finish(task)) == importer
 
 
-def test_a_timeout_ends_a_process_whose_import_hangs(site, tmp_path, slow_job, monkeypatch):
-    assert_failed(site.run(slow_job, "too late", retry=1, run_ms=500), "timeout")
-    importer = started_program(tmp_path / "importers")
-    monkeypatch.setattr("taskquorum.agent.isolation.parent.IMPORT_S_MAX", 0)
-    assert_failed(site.run(slow_job, "too late", retry=1, run_ms=500), "timeout")
+def test_the_timeout_applies_after_the_import(site, tmp_path, slow_job):
+    (tmp_path / "imported").touch()
+    assert_failed(site.run(slow_job, "slow", retry=1, run_ms=300), "timeout")
+
+
+def test_an_import_that_hangs_fails_the_attempt_and_ends_its_process(site, tmp_path, slow_job, monkeypatch):
+    importer = abandon_import(site, tmp_path, slow_job)
+    with monkeypatch.context() as patch:
+        patch.setattr("taskquorum.agent.isolation.parent.IMPORT_S_MAX", 0)
+        assert_failed(site.run(slow_job, "too late", retry=1), "timeout", "still importing")
     until(lambda: has_ended(importer), "the process's end")
     (tmp_path / "imported").touch()
     assert result_of(site.run(slow_job, "in time")) != importer
 
 
 def test_a_task_does_not_wait_for_the_import_of_another_function(site, tmp_path, slow_job):
-    assert_failed(site.run(slow_job, "too late", retry=1, run_ms=500), "timeout")
-    started_program(tmp_path / "importers")
+    abandon_import(site, tmp_path, slow_job)
     assert result_of(site.run(reads_program, {})) == "complete"
 
 
 @pytest.mark.parametrize("slow_job", [2], indirect=True, ids=["two slots"])
 def test_a_task_gets_the_process_that_has_begun_to_import_its_function(site, tmp_path, slow_job):
-    assert_failed(site.run(slow_job, "too late", retry=1, run_ms=500), "timeout")
-    importer = started_program(tmp_path / "importers")
+    importer = abandon_import(site, tmp_path, slow_job)
     site.run(reads_program, {})  # This leaves a second idle process.
     (tmp_path / "imported").touch()
     assert result_of(site.run(slow_job, "in time")) == importer
+    assert (tmp_path / "runs").read_text() == "in time\n"
 
 
 def test_a_failed_import_is_tried_again_for_the_next_attempt(site, tmp_path, slow_job):

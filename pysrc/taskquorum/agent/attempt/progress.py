@@ -44,6 +44,8 @@ class Report:
     """The checkpoint, encoded as JSON."""
     reads: Mapping[str, int] | None = None
     """The revisions of the keys that the attempt had read when it saved the checkpoint."""
+    starts_in_ms: int | None = None
+    """If it is set, the cluster counts `run_ms` from this long after the report."""
     log: list[dict[str, str]] = field(default_factory=list)
     dropped: int = 0
     waiting: list[Future[None]] = field(default_factory=list)
@@ -66,6 +68,8 @@ class Report:
             wire["checkpoint"] = orjson.Fragment(self.checkpoint)
         if self.reads:
             wire["read_revisions"] = self.reads
+        if self.starts_in_ms is not None:
+            wire["starts_in_ms"] = self.starts_in_ms
         if self.dropped:
             note = {
                 "t": _now(),
@@ -138,6 +142,16 @@ class Progress:
                 report.message = printable(message, LOG_TEXT_MAX)
         if first:
             self._notify()
+
+    def move_start(self, starts_in_ms: int) -> None:
+        """Makes the cluster count `run_ms` from this long after the report, which is sent at once."""
+        with self._lock:
+            if self._is_closed:
+                return
+            _, report = self._open()
+            report.starts_in_ms = starts_in_ms
+            self.urgent = True
+        self._notify()
 
     def save(self, checkpoint: bytes, reads: Mapping[str, int] | None = None) -> Future[None]:
         """Queues a JSON-encoded checkpoint. The future completes when a majority of the nodes has stored it."""

@@ -40,6 +40,26 @@ def is_importing() -> bool:
     return _is_importing
 
 
+def _fix_during_imports(variables: dict[str, str]) -> None:
+    """Keeps the program's import from changing these variables. It may start CUDA, which reads its variable only once."""
+    from taskquorum.common.patches import Patch
+
+    environment_class = type(os.environ)
+    set_variable = environment_class.__setitem__
+    delete_variable = environment_class.__delitem__
+
+    def set_unless_fixed(environment: Any, name: str, value: str) -> None:
+        set_variable(environment, name, variables.get(name, value) if is_importing() else value)
+
+    def delete_unless_fixed(environment: Any, name: str) -> None:
+        delete_variable(environment, name)
+        if is_importing() and name in variables:
+            os.putenv(name, variables[name])  # The name must leave the mapping, or its `clear` would never end.
+
+    Patch.DEVICES.replace(environment_class, "__setitem__", set_unless_fixed)
+    Patch.DEVICES.replace(environment_class, "__delitem__", delete_unless_fixed)
+
+
 def main(descriptor: int) -> None:
     """Runs the child process until the agent closes the socket."""
     import asyncio
@@ -126,7 +146,9 @@ class _Child:
         self._strict_replay: bool | None = config.strict_replay
         self._apply_settings = config.apply_to
         self._fixed_variables = {CUDA_VARIABLE: os.environ[CUDA_VARIABLE]} if config.set_cuda_visible_devices else {}
-        """The variables that are restored for each attempt, because the program's import or an earlier task may change them."""
+        """The variables that are restored for each attempt, because an earlier task may change them."""
+        if self._fixed_variables:
+            _fix_during_imports(self._fixed_variables)
         guard(self._loop)
 
     def load(self, function: bytes) -> None:
@@ -205,7 +227,7 @@ class _Child:
         if is_cancelled:
             self.stop(Stop.CANCEL.value)
 
-    async def _never(self, attempt: Attempt) -> Ended:
+    async def _never(self, attempt: Attempt, untimed: object) -> Ended:
         raise AssertionError(
             "internal error: an isolated process tried to start another isolated process. Please report this bug."
         )

@@ -4,8 +4,11 @@ With isolation, a crash in C code, running out of memory or holding the GIL affe
 child runs one attempt at a time and is reused for the next. The two sides exchange length-prefixed frames over a socket. The
 agent sends pickles, and the child sends a line of JSON followed by the bytes of a value.
 
-A child gets an attempt only after it has imported the function. If the attempt times out before then, the import goes on for the
-next one. Otherwise a function whose import takes longer than `run_ms` could never run.
+A child gets an attempt only after it has imported the function, and `run_ms` counts from then. If the attempt is lost before, the
+import goes on for the next one.
+
+A process keeps a device's memory until it exits. An idle child therefore still counts as holding the share of its attempts, and
+is ended before another attempt starts that needs the room.
 
 CUDA reads `CUDA_VISIBLE_DEVICES` only once. If the agent sets that variable, a child therefore has one value for its whole life,
 and is reused only for attempts with the same devices.
@@ -39,8 +42,8 @@ import orjson
 
 from taskquorum.agent.attempt.output import OutputSender
 from taskquorum.agent.config import AgentConfig
-from taskquorum.agent.devices import CUDA_VARIABLE, CudaDevices
-from taskquorum.agent.runner.executor import TaskType
+from taskquorum.agent.devices import CUDA_VARIABLE, CudaDevices, Shares, shares_of
+from taskquorum.agent.runner.executor import TaskType, Untimed
 from taskquorum.agent.runner.outcome import Ended, Stop, failure, timed_out
 from taskquorum.agent.runner.running_attempt import Attempt
 from taskquorum.agent.runtime.callers import run_in_thread
@@ -54,14 +57,14 @@ from taskquorum.common.process import watchdog_command
 
 KILL_AFTER_S = 5.0
 """Seconds that a function gets to clean up after a timeout or a lost lease before its process is killed."""
-IMPORT_S_MAX = 300.0
-"""If an attempt stops waiting for an import that has run for more than this many seconds, the process is killed as hung."""
+IMPORT_S_MAX = 3_600.0
+"""Seconds after which a process that is still importing a function is killed as hung. The import may download a large model."""
 FRAME = struct.Struct("!I")
 UNTIL = struct.Struct("d")
 EFFECTS = struct.Struct("2048s")
 """The labels of a child's effect threads that are still running, one per line. They follow `UNTIL` in the shared memory."""
 EFFECTS_POLL_S = 0.05
-_SLOW_IMPORT = "run_ms passed while the process was still importing the task function. Raise run_ms, or allow more attempts."
+_HUNG_IMPORT = "the process was still importing the task function after an hour. Move the slow work into the function."
 _CHILD = "import sys; sys.path[:] = sys.argv[2:]; {}from taskquorum.agent.isolation.child import main; main(int(sys.argv[1]))"
 _PATCH = "import gevent.monkey; gevent.monkey.patch_all(); "
 """Code that applies gevent's patches before the child starts its event loop.
@@ -89,18 +92,23 @@ class Processes:
         self._children: set[ChildProcess] = set()
         self._idle: list[ChildProcess] = []
         self._is_grace_over = False
+        self._freeing_devices = asyncio.Lock()
 
-    async def run(self, attempt: Attempt) -> Ended:
+    async def run(self, attempt: Attempt, untimed: Untimed) -> Ended:
         """Runs the attempt in an idle child process, or in a new one if no suitable one is idle."""
         visible_devices = None if self._cuda is None else self._cuda.visible_to(attempt.assignment)
         function = self._functions[attempt.context.task_type]
-        child = self._take_idle(function, visible_devices) or ChildProcess(self._lease, self._output, visible_devices)
+        shares = shares_of(attempt.assignment, self._config.resources)
+        child = self._take_idle(function, visible_devices, shares) or ChildProcess(self._lease, self._output, visible_devices)
+        child.shares = shares
         self._children.add(child)
         try:
+            if shares:
+                await self._free_devices(shares)
             if not child.is_alive:
                 await self._end_surplus()
                 child.start(self._config, self._needs_main)
-            ended = await child.run(attempt, function, self._pin)
+            ended = await child.run(attempt, function, self._pin, untimed)
             if not child.is_alive:
                 child.cancel_kill()
                 attempt.interrupt = lambda _: None  # Otherwise the executor would cancel this wait when the attempt is revoked.
@@ -115,15 +123,30 @@ class Processes:
             await self._end(child)
         return ended
 
-    def _take_idle(self, function: bytes, visible_devices: str | None) -> ChildProcess | None:
+    def _take_idle(self, function: bytes, visible_devices: str | None, shares: Shares) -> ChildProcess | None:
         """Prefers a child that has imported the function, then one that is importing it, then one that is importing nothing."""
-        usable = [child for child in reversed(self._idle) if child.is_alive and child.visible_devices == visible_devices]
+        alike = (child for child in reversed(self._idle) if child.is_alive and child.visible_devices == visible_devices)
+        # With one slot, no other process can need what this one keeps from earlier attempts.
+        usable = [child for child in alike if self._config.slots == 1 or child.holds_at_most(shares)]
         ready = (child for child in usable if child.importing is None and function in child.imported)
         loading = (child for child in usable if child.importing is not None and child.importing.function == function)
         free = (child for child in usable if child.importing is None)
         if (chosen := next(itertools.chain(ready, loading, free), None)) is not None:
             self._idle.remove(chosen)
         return chosen
+
+    async def _free_devices(self, shares: Shares) -> None:
+        """Ends idle children, the longest idle first, until none of these devices is held by more than fit on it."""
+        async with self._freeing_devices:  # Another attempt must not start while a child that it relies on is still exiting.
+            while (holder := self._find_holder(shares)) is not None:
+                await self._outlast([holder], self._config.drain_grace_s)
+                if holder in self._idle:
+                    self._idle.remove(holder)
+                    await self._end(holder)
+
+    def _find_holder(self, shares: Shares) -> ChildProcess | None:
+        overfull = [device for device in shares if sum(child.shares.get(device, 0) for child in self._children) > 1]
+        return next((child for child in self._idle if not child.shares.keys().isdisjoint(overfull)), None)
 
     async def _end_surplus(self) -> None:
         """Ends idle children that have died, and the longest idle ones while there are more children than slots."""
@@ -197,6 +220,8 @@ class ChildProcess:
     def __init__(self, lease: Lease, output: OutputSender, visible_devices: str | None = None) -> None:
         self.visible_devices = visible_devices
         """The process's `CUDA_VISIBLE_DEVICES`, or None if it inherits the agent's."""
+        self.shares: Shares = {}
+        """The shares of the latest attempt, whose memory the process may still have."""
         self._lease = lease
         self._output = output
         self._loop = asyncio.get_running_loop()
@@ -239,6 +264,9 @@ class ChildProcess:
         """The child's latest result of `effect_threads.outlast_agent`, which is readable even if the child is stuck or dead."""
         labels: bytes = b"" if self._clock is None else EFFECTS.unpack_from(self._clock, UNTIL.size)[0]
         return labels.rstrip(b"\0").decode(errors="replace").splitlines()
+
+    def holds_at_most(self, shares: Shares) -> bool:
+        return all(share <= shares.get(device, 0) for device, share in self.shares.items())
 
     def start(self, config: AgentConfig, needs_main: bool) -> None:
         """Starts the process. `needs_main` is true if the child must import the main module, because a task function is defined
@@ -311,12 +339,15 @@ class ChildProcess:
         head, _, value = (await self._reader.readexactly(size)).replace(self._blob_member, MEMBER_BYTES).partition(b"\n")
         return orjson.loads(head), value
 
-    async def run(self, attempt: Attempt, function: bytes, pin: ClusterPin) -> Ended:
+    async def run(self, attempt: Attempt, function: bytes, pin: ClusterPin, untimed: Untimed) -> Ended:
         """Runs an attempt in the child, and returns when the function finishes or the process dies."""
         announced: list[int] = []
         attempt.announce = announced.append
         try:
-            ended = None if function in self.imported else await self._wait_for_import(attempt, function)
+            ended = None
+            if function not in self.imported:
+                with untimed(IMPORT_S_MAX):
+                    ended = await self._wait_for_import(attempt, function)
             if ended is not None:
                 return ended
             self._hand_over(attempt, function, pin, announced)
@@ -332,7 +363,8 @@ class ChildProcess:
     async def _wait_for_import(self, attempt: Attempt, function: bytes) -> Ended | None:
         """Waits until the child has imported the function. Returns None if the attempt can start, and otherwise its failure.
 
-        A timeout or a lost lease ends the wait. A cancellation does not, because the function may have to clean up.
+        A lost lease ends the wait, as does a timeout in a cluster of 0.8.0. A cancellation does not, because the function may
+        have to clean up.
         """
         given_up: asyncio.Future[Ended | None] = self._loop.create_future()
 
@@ -343,11 +375,14 @@ class ChildProcess:
         attempt.interrupt = interrupt
         current = self.importing or Import(function, spawn_task(self._loop, self._import(function)), time.monotonic())
         self._latest_import = current
-        await asyncio.wait([current.failure, given_up], return_when=asyncio.FIRST_COMPLETED)
+        left_s = current.started_at + IMPORT_S_MAX - time.monotonic()
+        await asyncio.wait([current.failure, given_up], timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
         if given_up.done():
-            self._was_stopped = time.monotonic() - current.started_at > IMPORT_S_MAX
-            return Ended(failure("timeout", _SLOW_IMPORT))
-        return current.failure.result()
+            return timed_out()
+        if current.failure.done():
+            return current.failure.result()
+        self._was_stopped = True
+        return Ended(failure("timeout", _HUNG_IMPORT))
 
     def _hand_over(self, attempt: Attempt, function: bytes, pin: ClusterPin, announced: list[int]) -> None:
         """Sends the attempt to the child, with the notices that have arrived for it. The function must not start without them."""

@@ -15,7 +15,7 @@ import contextlib
 import functools
 import logging
 import time
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from dataclasses import dataclass, field
 from types import MethodType
 from typing import Any
@@ -64,7 +64,9 @@ class TaskType:
         return is_async(self.function)
 
 
-RunIsolated = Callable[[Attempt], Coroutine[Any, Any, Ended]]
+Untimed = Callable[[float], contextlib.AbstractContextManager[None]]
+"""Returns a block that does not count against an attempt's `run_ms`. It takes the most seconds that the block can last."""
+RunIsolated = Callable[[Attempt, Untimed], Coroutine[Any, Any, Ended]]
 """A function that runs an attempt in a child process (see isolation/parent.py)."""
 
 
@@ -110,6 +112,19 @@ class Executor:
         if run_ms := attempt.assignment.get("run_ms"):
             attempt.context._state.times_out_at = time.monotonic() + run_ms / 1000
             attempt.timer = self._loop.call_later(run_ms / 1000, self.interrupt, attempt, Stop.TIMEOUT)
+
+    @contextlib.contextmanager
+    def _untimed(self, attempt: Attempt, limit_s: float) -> Iterator[None]:
+        """Starts the attempt's `run_ms` again after the block, here and in the cluster."""
+        state = attempt.context._state
+        if attempt.timer is None or state.requests.machine_version < SAFE_DEFAULTS_VERSION:
+            yield
+            return
+        attempt.timer.cancel()
+        state.progress.move_start(round(limit_s * 1000))
+        yield
+        state.progress.move_start(0)
+        self._limit_time(attempt)
 
     def interrupt(self, attempt: Attempt, stop: Stop) -> None:
         """Interrupts an attempt's function. An async function is interrupted at its next `await`.
@@ -296,7 +311,7 @@ class Executor:
         try:
             if attempt.stop is not None:
                 raise asyncio.CancelledError
-            ended = await self._run_isolated(attempt)
+            ended = await self._run_isolated(attempt, functools.partial(self._untimed, attempt))
         except BaseException as error:  # noqa: BLE001 — as above.
             ended = ended_by(error, attempt.stop)
         self._end(attempt, ended)

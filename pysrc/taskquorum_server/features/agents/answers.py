@@ -87,6 +87,8 @@ class Assignment(Struct):
     """The cluster's currency. Present only if it is not USD."""
     devices: dict[str, list[int]] | UnsetType = UNSET
     """The numbers of the attempt's devices for each divided resource, such as `{"gpu_milli": [0, 2]}`. Absent if it has none."""
+    resources: dict[str, int] | UnsetType = UNSET
+    """The amounts that the task needs, which say how much of each device it may use. Present only together with `devices`."""
     clone_of: str | UnsetType = UNSET
     confirm_start: bool | UnsetType = UNSET
     """True if the previous attempt ended without a report from its agent. The agent must list this attempt under `begun` in a

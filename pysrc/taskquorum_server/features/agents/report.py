@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import Any, TypeVar
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 
 from taskquorum.common.ids import uuid_bytes
 from taskquorum.errors import ProblemError
@@ -151,6 +151,8 @@ class Commands:
         def make(item: TaskProgress) -> cmd.Command:
             command = progress_command(self._agent_id, item.task_id, item, f"/progress/{index}")
             item.log = []  # Free the log lines now. Freeing them all at the end of a large request would block the event loop.
+            if item.starts_in_ms is not UNSET:
+                command.starts_in_ms = item.starts_in_ms
             if isinstance(item, ReportedProgress):
                 command.sequence = item.sequence
             return command

@@ -111,6 +111,8 @@ class TaskProgress(Struct, forbid_unknown_fields=True):
     checkpoint: Raw | UnsetType = UNSET
     log: Annotated[list[LogLine], Meta(max_length=1000)] = []
     read_revisions: ReadRevisions = {}
+    starts_in_ms: Milliseconds | UnsetType = UNSET
+    """Makes `run_ms` count from this long after the report. Send a limit before you load the task's function, and then 0."""
 
 
 class Bid(Struct, forbid_unknown_fields=True):

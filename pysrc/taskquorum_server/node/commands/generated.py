@@ -211,6 +211,7 @@ class Progress(Command):
     log: Sequence[LogLine] = []
     sequence: int = 0
     reads: Mapping[str, int] = {}
+    starts_in_ms: int | None = None
 
 
 class ConversationUpdate(Part):

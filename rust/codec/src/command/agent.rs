@@ -145,6 +145,10 @@ pub struct Progress {
     #[prost(message, repeated, tag = "9")]
     #[serde(deserialize_with = "json::key_reads")]
     pub reads: Vec<KeyRead>,
+    /// If present, the agent has yet to call the task's function, and `run_ms` counts from this many milliseconds after the
+    /// report. It needs machine version 15.
+    #[prost(uint64, optional, tag = "10")]
+    pub starts_in_ms: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]

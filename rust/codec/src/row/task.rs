@@ -164,6 +164,7 @@ pub struct TaskRow {
     pub ready_cluster_us: u64,
     #[prost(uint64, tag = "37")]
     pub assigned_cluster_us: u64,
+    /// The time from which the attempt's run counts. It lies in the future while the agent is loading the task's function.
     #[prost(uint64, tag = "38")]
     pub started_cluster_us: u64,
     /// The cluster time at which a task that is backing off or sleeping becomes ready.

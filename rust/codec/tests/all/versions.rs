@@ -1,6 +1,6 @@
 //! Tests the machine version that each command requires, and the fields that may be dropped for the previous release.
 
-use codec::command::{Body, Txn};
+use codec::command::{Body, Progress, Txn};
 use codec::{MACHINE_VERSION_FLOOR, SAFE_DEFAULTS_VERSION};
 
 use crate::common;
@@ -33,6 +33,16 @@ fn a_write_names_its_attempt_only_after_the_upgrade() {
     assert_eq!(body, common::safe_defaults::write_of_attempt());
     body.adapt_to(MACHINE_VERSION_FLOOR);
     assert_eq!(body, Body::Txn(Txn::default()));
+}
+
+/// A node that ignored the field would time the attempt out while the others let it run.
+#[test]
+fn a_report_moves_the_start_of_a_run_only_after_the_upgrade() {
+    let mut body = common::safe_defaults::progress_with_start();
+    body.adapt_to(SAFE_DEFAULTS_VERSION);
+    assert_eq!(body, common::safe_defaults::progress_with_start());
+    body.adapt_to(MACHINE_VERSION_FLOOR);
+    assert_eq!(body, Body::Progress(Progress::default()));
 }
 
 #[test]

@@ -164,6 +164,7 @@ fn attempts() -> Vec<Body> {
             log,
             sequence: 0,
             reads: Vec::new(),
+            starts_in_ms: None,
         }),
         Body::Complete(Complete {
             task_id: id(1),

@@ -17,6 +17,10 @@ pub fn write_of_attempt() -> Body {
     Body::Txn(Txn { sender: id(1), sender_epoch: 2, sender_step: 3, overtaken_keys: vec![text("k")], ..Txn::default() })
 }
 
+pub fn progress_with_start() -> Body {
+    Body::Progress(Progress { starts_in_ms: Some(1), ..Progress::default() })
+}
+
 fn task_with_checked_writes() -> TaskRow {
     let steps = Steps {
         reads: vec![TrackedRead { is_written_below: true, ..TrackedRead::default() }],
@@ -145,6 +149,7 @@ pub fn samples() -> Vec<Sample> {
         peer_sample("peer_challenge", PeerBody::Challenge(vec![1; 32])),
         peer_sample("peer_proof", PeerBody::Proof(Proof { tags: vec![vec![2; 32]] })),
         frame_sample("command_expand_effects_in_doubt", FrameKind::EntryPayload, entry(expansion_with_doubts())),
+        frame_sample("command_progress_starts_in", FrameKind::EntryPayload, entry(progress_with_start())),
         frame_sample("command_txn_of_attempt", FrameKind::EntryPayload, entry(write_of_attempt())),
         frame_sample("command_fire_schedule_owed", FrameKind::EntryPayload, entry(owed_runs())),
         row_sample(

@@ -252,11 +252,28 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
+    /// Makes the attempt's run count from a later time, so that `run_ms` does not include the loading of its function.
+    fn move_start(&mut self, id: TaskId, starts_in_ms: u64) -> ApplyResult {
+        if status_of(self.task(id)?) == Status::Assigned {
+            self.mark_started(id)?;
+            self.transition(id, Status::Running, EventKind::TaskStarted, "")?;
+        }
+        let starts_at = self.state.cluster_us.max(1).saturating_add(starts_in_ms.min(limits::DURATION_MS_MAX) * 1_000);
+        let row = self.task(id)?;
+        if status_of(row) == Status::Running {
+            row.started_cluster_us = starts_at;
+        }
+        Ok(())
+    }
+
     pub(crate) fn progress(&mut self, command: &Progress) -> ApplyResult<Outcome> {
         let claim = AttemptRef { task_id: &command.task_id, epoch: command.epoch, agent_id: &command.agent_id };
         let id = self.check_attempt(claim, &[Status::Assigned, Status::Running, Status::Cancelling])?;
         if !self.is_newer(id, command.sequence)? {
             return Ok(Outcome { replayed: true, ..self.answer(id)? });
+        }
+        if let Some(starts_in_ms) = command.starts_in_ms {
+            self.move_start(id, starts_in_ms)?;
         }
         let row = self.task(id)?;
         let attempt = row.attempts;

@@ -55,6 +55,9 @@ pub(super) fn write_assignment(
     }
     if task.devices != 0 {
         devices(object.value("devices"), rows, task)?;
+        // The stream has decoded `task` without its requirements.
+        let requirements = super::task_row(rows, id)?.and_then(|whole| whole.requirements).unwrap_or_default();
+        super::task::amounts(object.value("resources"), &requirements.resources);
     }
     if task.steps.is_some() {
         object.boolean("has_steps", true);

@@ -30,6 +30,7 @@ impl History {
             checkpoint,
             log,
             sequence: task % 3,
+            starts_in_ms: None,
         })
     }
 

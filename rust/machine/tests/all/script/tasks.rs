@@ -282,6 +282,7 @@ impl Scenario {
                     checkpoint,
                     sequence,
                     reads: self.reads(words),
+                    starts_in_ms: words.number("starts_in_ms"),
                     ..Progress::default()
                 })
             }
