@@ -385,7 +385,7 @@ test-mixed: build lossyfs
 test-kills: build
 	for name in openai anthropic pydantic_ai langchain openai_agents langgraph; do $(BIN)/python -m tests.integrations.kills $$name; done
 
-##: test-real-model	Run the wrapped model clients against llama.cpp with a small real model (needs micromamba; downloads both once)
+##: test-real-model	Run the wrapped model clients and a planner against llama.cpp with a small real model (needs micromamba; downloads both once)
 .PHONY: test-real-model
 test-real-model: build javascript
 	$(WITH_NODE) $(BIN)/python -m tests.integrations.real_model

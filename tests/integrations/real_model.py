@@ -1,4 +1,4 @@
-"""Runs the wrapped clients and the chat example against a real model: `python -m tests.integrations.real_model`.
+"""Runs the wrapped clients, a planner and the chat example against a real model: `python -m tests.integrations.real_model`.
 
 The first run installs llama.cpp from conda-forge with `micromamba`, and downloads and converts SmolLM2-135M-Instruct. Both are
 kept in the project's cache. The checks then run in a network namespace that has only loopback. They compare the settled cost with
@@ -11,13 +11,15 @@ import re
 import subprocess
 import sys
 import urllib.request
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import jsonschema
 from anthropic import AsyncAnthropic
 from openai import AsyncOpenAI
 
-from taskquorum import Agent, Task
+from taskquorum import Agent, Dag, GraphFailed, Task
 from taskquorum.integrations import anthropic, openai
 from taskquorum.testing import LocalCluster
 from tests.support.process import Process
@@ -32,6 +34,8 @@ EXAMPLE = Path(__file__).parents[2] / "examples" / "chat"
 EXAMPLE_PORT = 8098
 INSTALL_S = 1_200
 QUESTION: Any = [{"role": "user", "content": "What is the capital of France?"}]
+GOALS = ("Port a.py.", "Port a.py and b.py.", "Port shop.py, and then review it.")
+PLAN_TOKENS_MAX = 400
 
 
 def prepare() -> None:
@@ -105,6 +109,60 @@ def check_clients() -> None:
     assert settled == generated, "the settled cost differs from the server's count"
 
 
+@dataclass
+class File:
+    path: str
+
+
+async def port(ctx: Any, file: File) -> str:
+    """Port one file to the new library."""
+    return f"ported {file.path}"
+
+
+async def review(ctx: Any, data: Any) -> str:
+    """Review the results of its dependencies."""
+    return f"approved {len(ctx.inputs)}"
+
+
+async def plan_and_run(ctx: Any, client: AsyncOpenAI, goal: str) -> dict[str, Any]:
+    """Returns the model's plan, with its results or its faults."""
+    types = await ctx.task_types(["port", "review"])
+    schema = Dag.plan_schema(types)
+    offered = " ".join(f"{one['name']}: {one['description']}" for one in types)
+    prompt = f"Write a short plan in JSON, with at most three tasks. The task types are: {offered} The goal is: {goal}"
+    response = await client.chat.completions.create(
+        model="smol",
+        messages=[{"role": "user", "content": prompt}],
+        max_tokens=PLAN_TOKENS_MAX,
+        response_format={"type": "json_schema", "json_schema": {"name": "plan", "schema": schema, "strict": True}},
+    )
+    plan = response.choices[0].message.content
+    outcome = {"schema": schema, "plan": plan, "stop_reason": response.choices[0].finish_reason}
+    try:
+        return outcome | {"results": await ctx.call(Dag.from_plan(plan, types=types))}
+    except GraphFailed as error:
+        return outcome | {"faults": list(error.faults)}
+
+
+def check_plans() -> None:
+    client = openai.durable(AsyncOpenAI(base_url=f"{URL}/v1", api_key="none"))
+    agent = Agent(slots=4, capabilities={"code": 0.9})
+    agent.add("port", port, publish=True)
+    agent.add("review", review, publish=True)
+    agent.add("lead", lambda ctx, goal: plan_and_run(ctx, client, goal))
+    with LocalCluster() as cluster:
+        cluster.start_agent(agent)
+        until(lambda: sum(one["published"] for one in cluster.client.task_types()) == 2, "the types are published", 60)
+        for goal in GOALS:
+            task = cluster.client.submit(Task("lead", goal))
+            outcome = cluster.wait_for(task.id, "completed", timeout_s=300).result
+            schema = outcome.pop("schema")
+            print(f"plan for {goal!r}: {outcome}")
+            assert outcome["stop_reason"] == "stop", "the plan was cut off"
+            jsonschema.validate(json.loads(outcome["plan"]), schema)
+            assert outcome.get("results") or outcome.get("faults"), "the plan has neither run nor been refused with faults"
+
+
 def call_example(body: Any = None) -> bytes:
     """Reads one customer's conversation, or posts `body` to it."""
     data = None if body is None else json.dumps(body).encode()
@@ -150,6 +208,7 @@ def check() -> None:
     with Process(command, CACHE / "server.log"):
         until(lambda: generated_tokens() is not None, f"llama-server is ready (see {CACHE / 'server.log'})", 120)
         check_clients()
+        check_plans()
         check_example("python")
         check_example("typescript")
     print("PASSED")

@@ -62,6 +62,8 @@ def test_a_plan_may_be_the_text_of_a_reply(form):
         ([task(), task()], "more than one task is named 'a'"),
         ([task(task_type="prot")], "Did you mean 'port'?"),
         ([task(task_type=["x"])], "Use one of port, review"),
+        ([task(data_json="a.py")], "data_json of the task 'a' is not valid JSON"),
+        ([task(data=1, data_json="1")], "needs either a value as data"),
         ([task(priority=10)], "unknown field 'priority'"),
         ([task(tenant="other")], "unknown field 'tenant'"),
         ([task(dependencies=[AN_ID])], "neither a task of this plan nor a completed task"),
@@ -90,22 +92,35 @@ class Port(BaseModel):
 
 
 def test_the_schema_checks_the_data_of_each_type():
-    tree = {"type": "object", "properties": {"below": {"type": "array", "items": {"$ref": "#"}}}}
-    types = [{**TYPES[0], "input_schema": Port.model_json_schema()}, {"name": "tree", "input_schema": tree}, "review"]
+    types = [{**TYPES[0], "input_schema": Port.model_json_schema()}, "review"]
     schema = Dag.plan_schema(types)
     jsonschema.Draft202012Validator.check_schema(schema)
     accepts = jsonschema.Draft202012Validator(schema).is_valid
 
-    def plan(task_type, data, **fields):
-        return {"tasks": [task(task_type=task_type, data=data, dependencies=[], **fields)]}
+    def plan(task_type, **fields):
+        return {"tasks": [task(task_type=task_type, dependencies=[], **fields)]}
 
-    right = plan("port", {"lines": [{"first": 1}]}, capabilities={"python": 0.8})
+    right = plan("port", data={"lines": [{"first": 1}]}, capabilities={"python": 0.8})
     assert accepts(right) and len(Dag.from_plan(right, types=types).tasks) == 1
-    assert accepts(plan("review", "anything")) and accepts(plan("tree", {"below": [{"below": []}]}))
-    assert not accepts(plan("port", {"lines": [{"first": "1"}]}, capabilities={"python": 0}))
-    assert not accepts(plan("port", {"lines": [{"first": 1, "last": 2}]}, capabilities={"python": 0}))
-    assert not accepts(plan("port", {"lines": []}, capabilities={"python": 0.9}))
-    assert not accepts(plan("tree", {"below": [1]})) and not accepts(plan("other", {}))
+    assert accepts(plan("review", data_json="[1]")) and not accepts(plan("other", data_json="[1]"))
+    assert not accepts(plan("port", data={"lines": [{"first": "1"}]}, capabilities={"python": 0}))
+    assert not accepts(plan("port", data={"lines": [{"first": 1, "last": 2}]}, capabilities={"python": 0}))
+
+
+@pytest.mark.parametrize(
+    "input_schema",
+    [
+        {"$ref": "#"},
+        {"$ref": "other.json"},
+        {"type": "object", "properties": {name: {"$ref": "#"} for name in "abcdefghij"}, "required": list("abcdefghij")},
+        {"type": "array", "items": True},
+        {"type": [], "enum": 7},
+        {"allOf": [{"type": "object"}, {"required": ["a"]}]},
+    ],
+)
+def test_data_without_a_strict_form_is_asked_for_as_text(input_schema):
+    schema = Dag.plan_schema([{"name": "odd", "input_schema": input_schema}])
+    assert json.dumps(input_schema) in schema["properties"]["tasks"]["items"]["properties"]["data_json"]["description"]
 
 
 def test_a_planning_loop_survives_a_crash_at_every_write():

@@ -1,94 +1,58 @@
-"""Builds the JSON Schema of a plan, for a model's structured output.
-
-Every field is required and no other field is allowed, because the strict modes of providers accept only such objects.
-"""
+"""Builds the JSON Schema of a plan, which the strict modes of providers accept as that of a model's structured output."""
 
 from __future__ import annotations
 
+import contextlib
+import json
 from collections.abc import Mapping
 from typing import Any, Final
 
 from taskquorum.client.plans import TaskTypes, described
+from taskquorum.client.strict_schemas import NotStrictError, Schema, StrictSchema, closed
 
-_DEFINITIONS: Final = ("$defs", "definitions")
-_EXTENDING: Final = ("allOf", "anyOf", "oneOf", "$ref", "if")
-"""The keywords that can give an object more fields than its `properties`."""
-_ANY_JSON: Final[tuple[dict[str, Any], ...]] = (
-    {"type": "object"},
-    {"type": "array", "items": {}},
-    *({"type": one} for one in ("string", "number", "boolean", "null")),
-)
+UNIONS_MAX: Final = 15
+"""Anthropic allows 16 unions in a request, one of which is that of the task types."""
 
 
-def plan_schema(types: TaskTypes, *, claims: bool) -> dict[str, Any]:
-    definitions: dict[str, Any] = {}
+def plan_schema(types: TaskTypes, *, claims: bool) -> Schema:
     variants = []
-    for position, (name, task_type) in enumerate(described(types).items()):
-        data = _data_schema(task_type.get("input_schema"), f"type{position}", definitions)
+    unions_left = UNIONS_MAX
+    for name, task_type in described(types).items():
+        data, union_count = _data_field(task_type.get("input_schema"), unions_left)
+        unions_left -= union_count
         variants.append(_task_schema(name, task_type, data, claims))
     task = variants[0] if len(variants) == 1 else {"anyOf": variants}
-    schema = {"title": "plan", **_closed({"tasks": {"type": "array", "items": task}})}
-    return schema | {"$defs": definitions} if definitions else schema
+    return {"title": "plan", **closed({"tasks": {"type": "array", "items": task}})}
 
 
-def _closed(fields: dict[str, Any]) -> dict[str, Any]:
-    return {"type": "object", "properties": fields, "required": list(fields), "additionalProperties": False}
+def _data_field(input_schema: Mapping[str, Any] | None, unions_max: int) -> tuple[Schema, int]:
+    """Returns the field for a task's data, and its number of unions. Data without a strict form is asked for as JSON text."""
+    description = "The task's data, written as JSON text."
+    if input_schema:
+        with contextlib.suppress(NotStrictError):
+            strict = StrictSchema(input_schema)
+            if strict.union_count <= unions_max:
+                return {"data": strict.schema}, strict.union_count
+        description += f" It must match this JSON Schema: {json.dumps(dict(input_schema), ensure_ascii=False)}"
+    return {"data_json": {"type": "string", "description": description}}, 0
 
 
-def _strings(description: str) -> dict[str, Any]:
-    return {"type": "array", "items": {"type": "string"}, "description": description}
-
-
-def _task_schema(name: str, task_type: Mapping[str, Any], data: dict[str, Any], has_claims: bool) -> dict[str, Any]:
+def _task_schema(name: str, task_type: Mapping[str, Any], data: Schema, has_claims: bool) -> Schema:
     fields = {
+        "task_type": {"type": "string", "enum": [name]},  # OpenAI tells the variants apart by their first field.
         "name": {"type": "string", "description": "A unique name."},
-        "task_type": {"type": "string", "enum": [name]},
-        "data": data,
+        **data,
         "dependencies": _strings("The names of the tasks whose results it needs."),
     }
     if offered := task_type.get("capabilities"):
-        levels = {capability: {"type": "number", "minimum": 0, "maximum": highest} for capability, highest in offered.items()}
-        fields["capabilities"] = _closed(levels) | {"description": "The lowest levels that the agent needs, or 0."}
+        levels = {capability: {"type": "number", "description": f"From 0 to {top}."} for capability, top in offered.items()}
+        fields["capabilities"] = closed(levels) | {"description": "The lowest levels that the agent needs, or 0."}
     if has_claims:
         fields["reads"] = _strings("The resources that must not change while it runs.")
         fields["writes"] = _strings("The resources that it changes.")
     description = task_type.get("description")
-    return _closed(fields) | ({"description": description} if description else {})
+    return closed(fields) | ({"description": description} if description else {})
 
 
-def _data_schema(schema: Mapping[str, Any] | None, prefix: str, definitions: dict[str, Any]) -> dict[str, Any]:
-    """Returns a type's input schema for use inside the plan. Its definitions move to `definitions`, with `prefix`."""
-    if not schema:
-        return {"anyOf": [dict(one) for one in _ANY_JSON]}
-    targets: set[str] = set()
-    data: dict[str, Any] = _relocated(schema, prefix, targets)
-    for holder in _DEFINITIONS:
-        definitions.update({f"{prefix}_{name}": part for name, part in data.pop(holder, {}).items()})
-    for keyword in ("$schema", "$id"):
-        data.pop(keyword, None)
-    if prefix in targets:
-        definitions[prefix] = data
-    return data
-
-
-def _relocated(part: Any, prefix: str, targets: set[str]) -> Any:
-    """Copies a task type's schema for use inside the plan's schema.
-
-    Objects forbid unknown fields by default, and each `$ref` points to a definition whose name starts with `prefix`. The names of
-    those definitions are added to `targets`.
-    """
-    if isinstance(part, list):
-        return [_relocated(item, prefix, targets) for item in part]
-    if not isinstance(part, Mapping):
-        return part
-    copy = {name: _relocated(value, prefix, targets) for name, value in part.items()}
-    if part.get("type") == "object" and "properties" in part and part.keys().isdisjoint(_EXTENDING):
-        copy.setdefault("additionalProperties", False)
-    reference = part.get("$ref")
-    if isinstance(reference, str) and reference[:2] in ("#", "#/"):
-        path = reference.split("/")[1:]
-        is_definition = len(path) > 1 and path[0] in _DEFINITIONS
-        path = [f"{prefix}_{path[1]}", *path[2:]] if is_definition else [prefix, *path]
-        targets.add(path[0])
-        copy["$ref"] = "#/$defs/" + "/".join(path)
-    return copy
+def _strings(description: str) -> Schema:
+    return {"type": "array", "items": {"type": "string"}, "description": description}

@@ -89,6 +89,8 @@ class Plan:
         subject = f"the task {name[:100]!r}"
         if name in dependencies:
             self._add(f"more than one task is named {name[:100]!r}. Give each task a unique name")
+        if "data_json" in task:
+            self._read_data(task, subject)
         if unknown := [field for field in task if field not in _FIELDS]:
             self._add(f"{subject} has the unknown field {unknown[0]!r:.60}. A task has only {', '.join(_FIELDS)}")
         for field in _LISTS:
@@ -105,6 +107,17 @@ class Plan:
             self._add(f"{subject} has the unknown task_type {task_type!r:.100}. {self._type_hint(str(task_type))}")
         else:
             self._check_capabilities(task.setdefault("capabilities", {}), subject, task_type)
+
+    def _read_data(self, task: dict[str, Any], subject: str) -> None:
+        """Replaces the field `data_json` with `data`."""
+        text = task.pop("data_json")
+        if "data" in task or not isinstance(text, str):
+            self._add(f"{subject} needs either a value as data, or a string with JSON text as data_json")
+            return
+        try:
+            task["data"] = _parsed(text or "null")
+        except (ValueError, NotJsonError, RecursionError) as error:
+            self._add(f"data_json of {subject} is not valid JSON ({error}). Write null if the task needs no data")
 
     def _type_hint(self, task_type: str) -> str:
         near = get_close_matches(task_type[:100], self._types, 1)

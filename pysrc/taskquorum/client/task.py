@@ -482,8 +482,8 @@ class Dag:
         A fault in the plan raises nothing here. The graph is then refused when it is awaited, returned by a planner or submitted.
 
         Args:
-            plan: A value that matches `plan_schema`, or its JSON text. Its tasks can set only `name`, `task_type`, `data`,
-                `dependencies`, `capabilities`, `reads` and `writes`.
+            plan: A value that matches `plan_schema`, or its JSON text. Its tasks can set only `name`, `task_type`, `data` or
+                `data_json`, `dependencies`, `capabilities`, `reads` and `writes`.
             types: The task types that the plan may use, as `ctx.task_types` returns them, or their names.
             completed: The ids of finished tasks on which the plan may depend, by name, as in `GraphFailed.completed`. If the
                 graph is awaited, a task that repeats the name, type and data of a finished one does not run again, unless it has
