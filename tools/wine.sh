@@ -12,7 +12,7 @@ command -v wine >/dev/null || { echo "tools/wine.sh: install wine first" >&2; ex
 [ -d "$WINDOWS/Lib/site-packages/pytest" ] || .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-compile \
     --target "$WINDOWS/Lib/site-packages" --platform win_amd64 --python-version 3.14 --only-binary :all: \
     --constraint <(grep -h == tools/requirements/{runtime,dev}.txt) \
-    aiohttp orjson psutil msgspec rich typer pydantic hypothesis jsonschema pytest pytest-asyncio pytest-timeout colorama tzdata
+    aiohttp orjson psutil webencodings msgspec rich typer pydantic hypothesis jsonschema pytest pytest-asyncio pytest-timeout colorama tzdata
 # Wine 8 aborts in this module, without which `platform` asks the registry instead.
 rm -f "$WINDOWS/DLLs/_wmi.pyd"
 # Wine 8 also lacks the library from which Rust's programs, such as Pydantic, get random numbers. This one forwards the call.

@@ -38,7 +38,6 @@ SAVED = {
     "CRLF": lambda text: text.replace("\n", "\r\n").encode(),
     "CR": lambda text: text.replace("\n", "\r").encode(),
     "UTF-16, as PowerShell's > writes": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
-    "UTF-16 without a mark": lambda text: text.encode("utf-16-le"),
     "empty rows": lambda text: ("\n\n" + text + " \n\t\n").encode(),
     "no last line end": lambda text: text.rstrip().encode(),
 }
@@ -62,8 +61,9 @@ async def test_a_file_means_the_same_however_it_is_saved(api: Api, tmp_path: Pat
     [
         ('{"task_type": "é"}'.encode("cp1252"), "column 16: the byte 0xE9 is not UTF-8: save the file as UTF-8"),
         (b'{"task_type": "a",}', "trailing comma"),
-        (b"{'task_type': 'a'}", "double quotes"),
-        (b'{"task_type": "a", "task_data": NaN}', "JSON does not allow NaN"),
+        (b"{'task_type': 'a'}", "column 2"),
+        ('{"task_type": "a"}'.encode("utf-16-le"), "null characters: save the file as UTF-8"),
+        (b'{"task_type": "a", "task_data": NaN}', "column 33"),
         (b'{"type": "a"}', "Did you mean 'task_type'?"),
         (b'{"task_data": 1}', "'task_type' is missing"),
         (b'{"task_type": 7}', "at /task_type"),

@@ -122,11 +122,20 @@ def test_a_loop_gives_results_and_errors_to_the_model(chat, api):
     assert [chat.sent.count(text) for text in ("Look", "seen", "private", "Done.", "Again")] == [1] * 5
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_text_file_reaches_the_model_however_it_was_saved(chat, encoding):
     use_loop(chat, "chat")
     chat.say({"type": "file", "mediaType": "text/csv", "url": url_of_content("Größe;5 €".encode(encoding), "text/csv")})
     assert r"text/csv:\nGröße;5 €" in chat.sent
+
+
+def test_a_declared_charset_is_used_and_no_other_is_guessed(chat):
+    use_loop(chat, "chat")
+    url = url_of_content("Иван;Москва".encode("cp1251"), "text/csv")
+    chat.say({"type": "file", "mediaType": "text/csv", "url": url})
+    assert chat.ended == "refused" and "save the file as UTF-8" in str(chat.environment.warnings)
+    chat.say({"type": "file", "mediaType": "text/csv; charset=windows-1251", "url": url})
+    assert r"text/csv:\nИван;Москва" in chat.sent
 
 
 @pytest.mark.parametrize(("wrap", "advice"), [(True, "turn.reject"), (False, "durable()")])

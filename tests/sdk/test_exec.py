@@ -92,9 +92,9 @@ def test_unusual_result_files(content, value, tmp_path) -> None:
 @pytest.mark.parametrize(
     ("content", "code", "cause"),
     [
-        (b'{"a": 1,\n"b": None}', "result_not_json", "line 2, column 6"),
+        (b'{"a": 1,\n"b": None}', "result_not_json", "line 2 column 6"),
         (b"1\n2\n", "result_not_json", "line 2"),
-        (b'"caf\xe9"', "result_not_json", "0xE9"),
+        (b'"caf\xe9"', "result_not_json", "Write it as UTF-8"),
         (b"[" * 200_000, "result_not_json", "nested too deeply"),
         (b" " * 300_001, "result_too_large", "larger than"),
     ],

@@ -18,7 +18,8 @@ NAMES, TABLES = ("node_id", "node", "alerts", "cluster"), ("node", "alerts")
     "data",
     [
         TEXT.replace("\r", "").encode(),
-        *(TEXT.encode(name) for name in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be")),
+        *(TEXT.encode(name) for name in ("utf-8", "utf-8-sig", "utf-16")),
+        f"\ufeff{TEXT}".encode("utf-16-be"),
     ],
 )
 def test_all_common_encodings_and_line_endings_are_read(tmp_path: Path, data: bytes) -> None:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
+import codecs
 import os
 import shlex
 import shutil
 from typing import Final
-
-from taskquorum.common.json_errors import BYTE_ORDER_MARK
 
 _HEAD_BYTES: Final = 256
 """Number of bytes that the kernel reads to find a script's interpreter."""
@@ -23,7 +22,7 @@ def check_program(name: str) -> None:
             head = file.read(_HEAD_BYTES)
     except PermissionError:  # A compiled program can be executable without being readable.
         return
-    if head.startswith((BYTE_ORDER_MARK, b"\xff\xfe", b"\xfe\xff")):
+    if head.startswith((codecs.BOM_UTF8, b"\xff\xfe", b"\xfe\xff")):
         raise ValueError(f"the script {name!r} starts with a byte order mark, so it cannot run. Save it as UTF-8 without one")
     if head.startswith(b"#!"):
         _check_interpreter(name, os.fsdecode(head[2:].partition(b"\n")[0]))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import json
 import math
@@ -12,7 +13,6 @@ from typing import Any, Final
 import orjson
 
 from taskquorum.agent.exceptions import TaskFailed
-from taskquorum.common.json_errors import BYTE_ORDER_MARK, explain, utf8
 from taskquorum.common.protocol import OFFLOADED_BYTES_MAX
 
 _LONG_NUMBER: Final = re.compile(rb"[0-9]{19}")
@@ -45,10 +45,15 @@ def result_in_file(path: Path) -> Any:
     if len(raw) > OFFLOADED_BYTES_MAX:
         raise _too_large()
     try:
-        text = utf8(raw)
-        return _parse(text) if text.strip() else None
+        return json.loads(raw)
     except json.JSONDecodeError as error:
-        raise _not_json(explain(text, len(error.doc[: error.pos].encode()))) from None
+        if error.doc.strip():
+            raise _not_json(str(error)) from None
+        return None
+    except UnicodeDecodeError as error:
+        raise _not_json(f"{error}. Write it as UTF-8") from None
+    except RecursionError:
+        raise _not_json("it is nested too deeply") from None
     except ValueError as error:
         raise _not_json(str(error)) from None
 
@@ -58,7 +63,7 @@ def result_in_output(tail: OutputTail) -> Any:
 
     Raises TaskFailed if that value or line is too large.
     """
-    text = bytes(tail.kept).removeprefix(BYTE_ORDER_MARK).rstrip()
+    text = bytes(tail.kept).removeprefix(codecs.BOM_UTF8).rstrip()
     if not text:
         return None
     line = max(text.rfind(b"\n"), text.rfind(b"\r")) + 1

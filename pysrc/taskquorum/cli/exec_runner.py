@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import math
 import os
 from dataclasses import dataclass
 from typing import Any, Final
-
-import orjson
 
 from taskquorum.agent.agent import Agent
 from taskquorum.agent.devices import CudaDevices
@@ -16,7 +15,6 @@ from taskquorum.cli.agent_runner import SharedOptions, configure, print_counts, 
 from taskquorum.cli.exec_check import check_program
 from taskquorum.cli.init_process import leave_process_1
 from taskquorum.cli.option_table import Option
-from taskquorum.common.json_errors import explain, utf8
 from taskquorum.common.protocol import LABELS_MAX, SDK_LABELS, STOP_LABEL, STOP_MS
 from taskquorum.common.urls import SERVER_VARIABLE
 
@@ -113,11 +111,11 @@ def _read_schema(path: str) -> dict[str, Any]:
     if len(raw) > SCHEMA_BYTES_MAX:
         raise ValueError(f"{path} is larger than {SCHEMA_BYTES_MAX >> 20} MiB. Pass a smaller schema")
     try:
-        schema = orjson.loads(text := utf8(raw))
-    except orjson.JSONDecodeError as error:
-        raise ValueError(f"{path} is not valid JSON: {explain(text, len(text.decode()[: error.pos].encode()))}") from None
-    except ValueError as error:
-        raise ValueError(f"{path}: {error}") from None
+        schema = json.loads(raw)
+    except UnicodeDecodeError as error:
+        raise ValueError(f"{path}: {error}. Save the file as UTF-8") from None
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"{path} is not valid JSON: {error}") from None
     if not isinstance(schema, dict):
         raise ValueError(f'{path} must contain a JSON Schema such as {{"type": "object"}}, got {schema!r:.100}')
     return schema

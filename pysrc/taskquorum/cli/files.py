@@ -1,6 +1,6 @@
 """Reads the JSON files and arguments of commands.
 
-Byte order marks, UTF-16 and Windows line endings are accepted. An error names the file, the line and the offending text.
+Byte order marks and Windows line endings are accepted. An error names the file and the line.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from typing import Any, Final
 import orjson
 
 from taskquorum.cli.output import say
-from taskquorum.common.json_errors import explain, utf8
 from taskquorum.common.money import MONEY, split_money
+from taskquorum.common.texts import decoded
 
 FILE_BYTES_MAX: Final = 256 << 20
 _LOOKS_LIKE_JSON: Final = re.compile(r'\s*([{\["]|(true|false|null|-?[0-9.]+)$)')
@@ -38,7 +38,7 @@ def read_text(file: str | Path) -> bytes:
     if len(raw) > FILE_BYTES_MAX:
         raise ValueError(f"{name} is larger than {FILE_BYTES_MAX >> 20} MiB. Split it into smaller files")
     try:
-        return utf8(raw)
+        return decoded(raw).encode()
     except ValueError as error:
         raise ValueError(f"{name}: {error}") from error
 
@@ -65,7 +65,7 @@ def read_json(file: str | Path) -> Any:
     try:
         return _parse(text)
     except orjson.JSONDecodeError as error:
-        raise ValueError(f"{name} is not valid JSON: {_explained(text, error)}") from error
+        raise ValueError(f"{name} is not valid JSON: {error}") from error
     except ValueError as error:
         raise ValueError(f"{name}: {error}") from error
 
@@ -88,7 +88,7 @@ def read_value(text: str) -> Any:
         return _parse(raw)
     except orjson.JSONDecodeError as error:
         if _is_lenient_json(text):
-            raise ValueError(f"the value is not valid JSON: {_explained(raw, error)}") from error
+            raise ValueError(f"the value is not valid JSON: {error}") from error
         return text
 
 
@@ -127,10 +127,6 @@ def _read_amount(text: str) -> int | str:
         return amount
     split_money(text)  # Only the server knows the cluster's currency, so the text is checked here but sent unchanged.
     return text
-
-
-def _explained(text: bytes, error: orjson.JSONDecodeError) -> str:
-    return f"{error.msg}: {explain(text, len(text.decode()[: error.pos].encode()))}"
 
 
 def _is_lenient_json(text: str) -> bool:

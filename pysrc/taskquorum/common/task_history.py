@@ -16,9 +16,9 @@ import orjson
 
 from taskquorum.common.blob import MEMBER_BYTES, revived
 from taskquorum.common.display_notes import REDACTED, REPLAY_SCOPES
-from taskquorum.common.json_errors import explain, utf8
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.private_files import open_private
+from taskquorum.common.texts import decoded
 
 FORMAT: Final = "taskquorum-history"
 VERSION: Final = 1
@@ -110,12 +110,12 @@ class TaskHistory:
     def _parse(cls, raw: bytes) -> TaskHistory:
         if len(raw) > FILE_BYTES_MAX:
             raise ValueError(f"it is larger than {FILE_BYTES_MAX >> 20} MiB")
-        if not (text := utf8(raw)).strip():
+        if not (text := decoded(raw).encode()).strip():
             raise ValueError("the file is empty")
         try:
             whole = decode(text)
         except json.JSONDecodeError as error:
-            raise ValueError(f"it is not valid JSON: {explain(text, len(error.doc[: error.pos].encode()))}") from error
+            raise ValueError(f"it is not valid JSON: {error}") from error
         except RecursionError as error:
             raise ValueError("its values are nested too deeply") from error
         if not isinstance(whole, dict) or whole.get("format") != FORMAT:

@@ -11,7 +11,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from taskquorum.common.json_errors import BYTE_ORDER_MARK, utf8
+import webencodings
+
 from taskquorum.errors import ConfigError
 
 LOG = logging.getLogger("taskquorum.tls")
@@ -20,18 +21,15 @@ KINDS: Final = {"node": "this node's certificate", "authority": "the certificate
 
 
 def plain(pem: bytes) -> bytes:
-    """Returns a PEM file's content as UTF-8 without a byte order mark. Windows editors often add one, or save as UTF-16."""
-    try:
-        return utf8(pem)
-    except ValueError:  # The file may have comments in a legacy encoding. OpenSSL ignores them, so return it unchanged.
-        return pem
+    """Returns a PEM file's content as UTF-8 without a byte order mark. Only its comments can have bytes that are not ASCII."""
+    text: str = webencodings.decode(pem, "utf-8", errors="replace")[0]
+    return text.encode()
 
 
-def _refuse_wide(option: str, file: Path) -> None:
-    """Raises ConfigError if the file is saved as UTF-16, which OpenSSL cannot read."""
-    pem = file.read_bytes()
-    if plain(pem) != pem.removeprefix(BYTE_ORDER_MARK):
-        raise ConfigError(f"{option}: {file} is saved as UTF-16, which Windows calls Unicode: save it as UTF-8")
+def _check_pem(option: str, file: Path) -> None:
+    """Raises ConfigError for a file that OpenSSL would refuse without naming the cause."""
+    if b"-----BEGIN" not in file.read_bytes():
+        raise ConfigError(f"{option}: {file} has no line -----BEGIN. Pass a PEM file, and save it as UTF-8")
 
 
 class Certificate:
@@ -41,8 +39,8 @@ class Certificate:
         """Loads the certificate and key. Raises ConfigError if they are unreadable or do not match."""
         self._files = (cert, key)
         try:
-            _refuse_wide("--tls-cert", cert)
-            _refuse_wide("--tls-key", key)
+            _check_pem("--tls-cert", cert)
+            _check_pem("--tls-key", key)
             self._seen = self._stamp()
             self.context = _serving(cert, key)
         except OSError as error:  # This includes `ssl.SSLError`.
@@ -64,8 +62,8 @@ class Certificate:
             stamp = self._stamp()
             if stamp == self._seen:
                 return
-            _refuse_wide("--tls-cert", self._files[0])
-            _refuse_wide("--tls-key", self._files[1])
+            _check_pem("--tls-cert", self._files[0])
+            _check_pem("--tls-key", self._files[1])
             # The pair is tested on a separate context first, because a failed load would leave the live context without a key.
             _serving(*self._files)
             self.context.load_cert_chain(*self._files)
@@ -89,7 +87,7 @@ class Ends:
             option = "--tls-ca" if kind == "authority" else "--tls-cert"
             ends = self.at.get(kind)
             if ends is None and file.exists():
-                _refuse_wide(option, file)
+                _check_pem(option, file)
             elif ends is not None and ends <= time.time():
                 moment = datetime.fromtimestamp(ends, UTC).isoformat(timespec="minutes").replace("+00:00", "Z")
                 raise ConfigError(

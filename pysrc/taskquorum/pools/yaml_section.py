@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import yaml
 
-from taskquorum.common.json_errors import utf8
+from taskquorum.common.texts import decoded, place
 
 FILE_BYTES_MAX: Final = 256 << 10
 VALUES_MAX: Final = 20_000
@@ -24,7 +24,6 @@ DEPTH_MAX: Final = 32
 
 # Unlike the loader that is written in Python, libyaml accepts tabs between values and at the end of a line.
 _LOADER: Final = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
-_CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")
 _TAG: Final = "tag:yaml.org,2002:"
 _KINDS: Final = ("map", "seq", "str", "int", "float", "bool", "null", "merge", "timestamp", "value")
 _INTEGER: Final = re.compile(r"[-+]?[0-9]{1,18}")
@@ -171,17 +170,16 @@ def read_bytes(path: Path) -> bytes:
 def parse(path: Path, raw: bytes) -> Section:
     """Returns the top-level mapping of a file's content. Raises `PoolFileError`."""
     try:
-        text = utf8(raw).decode().replace("\r\n", "\n").replace("\r", "\n")
+        text = decoded(raw)
     except ValueError as error:
         raise PoolFileError(f"{path}, {error}") from None
-    if control := _CONTROL.search(text):
-        message = f"the control character U+{ord(control[0]):04X} is not allowed. Remove it"
-        raise _error(path, text.count("\n", 0, control.start()) + 1, message)
     try:
         _check_nesting(path, text)
         documents = [node for node in yaml.compose_all(text, _LOADER) if node.tag != _TAG + "null"]
     except yaml.MarkedYAMLError as error:
-        raise _syntax_error(path, text, error) from None
+        raise _syntax_error(path, error) from None
+    except yaml.reader.ReaderError as error:
+        raise PoolFileError(f"{path}, {place(text.encode(), error.position)}: {error.reason}. Remove the character") from None
     if len(documents) > 1:
         raise _error(path, _line(documents[1]), "a second YAML document starts here. Use one file for each pool")
     root = documents[0] if documents else None
@@ -203,7 +201,7 @@ def _check_nesting(path: Path, text: str) -> None:
 
 
 def _check_values(path: Path, root: yaml.Node) -> None:
-    """Refuses duplicate keys, custom tags, curly quotes, and aliases that expand without bound."""
+    """Refuses duplicate keys, custom tags, and aliases that expand without bound."""
     pending = [(root, 0)]
     count = 0
     while pending:
@@ -219,13 +217,8 @@ def _check_values(path: Path, root: yaml.Node) -> None:
         elif isinstance(node, yaml.MappingNode):
             _check_keys(path, node)
             pending += [(item, depth + 1) for pair in reversed(node.value) for item in pair]
-        elif isinstance(node, yaml.ScalarNode):
-            if not node.style and node.value.startswith(("\u201c", "\u201d", "\u201e", "\u2018", "\u2019")):
-                raise _error(path, _line(node), f"{_shown(node)} has curly quotes. Replace them with straight quotes")
-            if not node.style and re.search(r"[\xa0\u200b\u202f]", node.value):
-                raise _error(path, _line(node), f"{_shown(node)} has a non-breaking or invisible space. Use ordinary spaces")
-            if re.search("[\0\ud800-\udfff]", node.value):
-                raise _error(path, _line(node), f"{_shown(node)} has a null or surrogate character. Remove it")
+        elif re.search("[\0\ud800-\udfff]", node.value):
+            raise _error(path, _line(node), f"{_shown(node)} has a null or surrogate character. Remove it")
 
 
 def _check_keys(path: Path, node: yaml.MappingNode) -> None:
@@ -240,22 +233,12 @@ def _check_keys(path: Path, node: yaml.MappingNode) -> None:
         lines[key.value] = _line(key)
 
 
-def _syntax_error(path: Path, text: str, error: yaml.MarkedYAMLError) -> PoolFileError:
-    mark = error.problem_mark
+def _syntax_error(path: Path, error: yaml.MarkedYAMLError) -> PoolFileError:
     # The parser notices an unclosed quote or a missing colon only on a later line.
-    if error.context_mark is not None and (error.context or "").startswith(("while scanning", "while parsing a flow")):
-        mark = error.context_mark
-    if error.problem_mark is not None and text.startswith("\t", error.problem_mark.index):
-        return _error(path, error.problem_mark.line + 1, "the line has a tab, which YAML does not allow here. Use spaces")
-    index = mark.index if mark else 0
-    number = text.count("\n", 0, index) + 1
-    lines = text.split("\n")[:number]
-    advice = "Check the indentation, the colons, and the closing quotes and brackets"
-    if spaced := [index for index, line in enumerate(lines, 1) if re.search(r"^ *\xa0|:\xa0", line)]:
-        return _error(path, spaced[0], "the line has a non-breaking space. Replace it with an ordinary space")
-    if lines[-1].lstrip().startswith("```"):
-        advice = "Remove the Markdown code fence"
-    return _error(path, number, f"this is not valid YAML ({error.problem}). {advice}")
+    is_late = (error.context or "").startswith(("while scanning a quoted", "while scanning a simple key", "while parsing a flow"))
+    mark = error.context_mark if is_late else error.problem_mark
+    advice = "Indent with spaces, and check the indentation, the colons, and the closing quotes and brackets"
+    return _error(path, mark.line + 1 if mark else 1, f"this is not valid YAML ({error.problem}). {advice}")
 
 
 def _merged(node: yaml.Node) -> list[Any]:

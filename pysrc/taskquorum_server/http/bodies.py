@@ -7,6 +7,7 @@ and JavaScript. User data is not interpreted further: it is stored and returned 
 
 from __future__ import annotations
 
+import codecs
 import re
 from collections.abc import Callable, Sequence
 from decimal import Decimal
@@ -16,8 +17,8 @@ from typing import Any, Final, cast
 import msgspec
 from msgspec import Raw, Struct
 
-from taskquorum.common.json_errors import BYTE_ORDER_MARK, place
 from taskquorum.common.protocol import JSON_DEPTH_MAX
+from taskquorum.common.texts import place
 from taskquorum.errors import InvalidError, MalformedError, ProblemError
 from taskquorum_server._http import json_path, scan_json
 from taskquorum_server.http import json_pieces, money_fields, problems
@@ -38,7 +39,7 @@ _raw: Final = msgspec.json.Decoder(Raw)
 
 def strip_bom(body: bytes) -> bytes:
     """Removes the byte order mark that some editors put at the start of a file."""
-    return body[3:] if body.startswith(BYTE_ORDER_MARK) else body
+    return body.removeprefix(codecs.BOM_UTF8)
 
 
 def check_text(text: bytes, base: str = "") -> None:

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
-from taskquorum.common.json_errors import explain
 from taskquorum.common.protocol import MEMORY_FULL, STATUSES
+from taskquorum.common.texts import place
 from taskquorum.errors import (
     BusyError,
     ConflictError,
@@ -161,7 +161,7 @@ def _field_name(where: str) -> str:
 def from_decode(error: msgspec.DecodeError, base: str = "", text: bytes = b"") -> ProblemError:
     """Converts a decoding error to a 400, or to a 422 if the JSON is valid but does not match the schema.
 
-    If `text` is given, the detail quotes the place of the error.
+    If `text` is given, the detail names the place of the error.
     """
     if isinstance(error, msgspec.ValidationError):
         return from_validation(error, base, text)
@@ -170,9 +170,8 @@ def from_decode(error: msgspec.DecodeError, base: str = "", text: bytes = b"") -
         detail = 'the body is form-encoded, but it must be JSON. Send {"name": "value"} instead of name=value'
     elif not base and _FILE_NAME.match(text):
         detail = f"the body is a file name instead of JSON. To send the file with curl, use -d @{text.decode()}"
-    elif text:
-        stopped = _OFFSET.search(detail)
-        detail = f"{_OFFSET.sub('', detail)}: {explain(text, int(stopped[1]) if stopped else len(text))}"
+    elif text and (stopped := _OFFSET.search(detail)):
+        detail = f"{_OFFSET.sub('', detail)}: {place(text, int(stopped[1]))}"
     return MalformedError(detail, code="malformed_json", field=base or None)
 
 

@@ -13,7 +13,7 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final
 
-from taskquorum.common.json_errors import utf8
+from taskquorum.common.texts import decoded
 from taskquorum.errors import ConfigError
 
 _HEADER: Final = re.compile(r"\s*\[\s*([\w.\"'-]+)\s*\]")
@@ -28,8 +28,8 @@ _COPIED: Final = (
 
 
 def read_text(file: Path) -> str:
-    """Reads a text file in any encoding that common editors use. Raises OSError or ValueError."""
-    return utf8(file.read_bytes()).decode()
+    """Reads a text file that is UTF-8 or has a byte order mark. Raises OSError or ValueError."""
+    return decoded(file.read_bytes())
 
 
 def _likely_cause(text: str, error: str) -> str:

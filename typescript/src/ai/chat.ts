@@ -124,8 +124,6 @@ async function streamReply(ctx: Context, draft: Draft, messages: ModelMessage[],
     if (part.type === "tool-error") speaker.onRejected(part.toolCallId, part.error);
   }
   checkNotEnded();
-  const isFiltered = (await result.finishReason) === "content-filter" && (await result.text) === "";
-  if (isFiltered) throw refusal("model_error", "the provider's content filter has refused the request");
   const unanswered = [...draft.calls.values()].find(({ state }) => state === "requested");
   if (unanswered)
     throw refusal("invalid_option", `the tool ${unanswered.tool} has not run. In chatTurn, a tool needs an execute function`);

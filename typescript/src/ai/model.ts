@@ -9,6 +9,7 @@ import { pack } from "../replay/values.ts";
 import { currentDraft } from "../turns/draft.ts";
 import { callsOf, exposeError, noteHandled, noteRequested } from "./calls.ts";
 import { Meter, type ModelName, type RequestOptions, type Tokens, tokensIn } from "./costs.ts";
+import { checkEnding, withStatus } from "./endings.ts";
 import { checkModel, runRequest, type Send } from "./requests.ts";
 
 type Arguments = Parameters<NonNullable<LanguageModelMiddleware["wrapGenerate"]>>[0];
@@ -16,6 +17,7 @@ type Params = Arguments["params"];
 type Generated = Awaited<ReturnType<Arguments["doGenerate"]>>;
 export type Model = Parameters<typeof wrapLanguageModel>[0]["model"];
 export type StreamPart = Awaited<ReturnType<Arguments["doStream"]>>["stream"] extends ReadableStream<infer Part> ? Part : never;
+type Finish = Extract<StreamPart, { type: "finish" }>;
 type Part = Generated["content"][number] | StreamPart;
 
 const FILE_TOKENS = 2_000;
@@ -68,7 +70,8 @@ export function wrapModel(
       record(ctx, model, params, options, async (abortSignal) => {
         const { request, response, ...generated } = await model.doGenerate({ ...params, abortSignal });
         const { id, timestamp, modelId } = response ?? {};
-        return [{ ...generated, response: { id, timestamp, modelId } }, tokensOf(generated.usage)];
+        const check = (): void => checkEnding(generated.finishReason, generated.content, false);
+        return [{ ...generated, response: { id, timestamp, modelId } }, tokensOf(generated.usage), check];
       }),
     async wrapStream({ model, params }) {
       const isStructured = params.responseFormat?.type === "json";
@@ -79,11 +82,12 @@ export function wrapModel(
         const stop = watchForStop(ctx, model, params, options);
         try {
           const { stream } = await model.doStream({ ...params, abortSignal });
-          return await collect(stream, (part) => {
+          const [parts, finish] = await collect(stream, (part) => {
             stop?.count(part);
             if (!abortSignal.aborted && options.emit !== false) listener?.onPart(part);
             if (part.type === "text-delta" && !isSilent) ctx.emit(part.delta);
           });
+          return [parts, tokensOf(finish.usage), () => checkEnding(finish.finishReason, parts, listener !== undefined)];
         } finally {
           stop?.end();
         }
@@ -221,16 +225,13 @@ function textOf(part: Part): string {
 }
 
 /**
- * Reads a streamed response to its end, and returns its parts and its usage. `onPart` gets each part as it arrives.
+ * Reads a streamed response to its end, and returns its parts and the one that finishes it. `onPart` gets each part as it arrives.
  * Consecutive deltas of the same text are merged into one part.
  */
-async function collect(
-  stream: ReadableStream<StreamPart>,
-  onPart: (part: StreamPart) => void,
-): Promise<[StreamPart[], Tokens | undefined]> {
+async function collect(stream: ReadableStream<StreamPart>, onPart: (part: StreamPart) => void): Promise<[StreamPart[], Finish]> {
   const parts: StreamPart[] = [];
   for await (const part of stream) {
-    if (part.type === "error") throw part.error;
+    if (part.type === "error") throw parts.every(isOpening) ? withStatus(part.error) : part.error;
     onPart(part);
     const last = parts.at(-1);
     const continues = last && "delta" in last && "delta" in part && last.type === part.type && last.id === part.id;
@@ -239,11 +240,15 @@ async function collect(
   }
   const finish = parts.findLast((part) => part.type === "finish");
   if (finish === undefined || isCutOff(finish)) throw new TaskFailed("model_error", "the model's stream has ended early");
-  return [parts, tokensOf(finish.usage)];
+  return [parts, finish];
+}
+
+function isOpening({ type }: StreamPart): boolean {
+  return type === "stream-start" || type === "response-metadata";
 }
 
 /** Providers emit a `finish` part even if the connection closes early, but that part then has no reason from the model. */
-function isCutOff({ finishReason: { unified, raw }, usage }: Extract<StreamPart, { type: "finish" }>): boolean {
+function isCutOff({ finishReason: { unified, raw }, usage }: Finish): boolean {
   if (raw) return false;
   if (String(unified) === "interrupted") return true;
   return usage.outputTokens.total === undefined && (unified === "other" || unified === "error");

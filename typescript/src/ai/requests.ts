@@ -6,7 +6,8 @@ import { refusal } from "../replay/failures.ts";
 import { pack, unpack } from "../replay/values.ts";
 import type { Meter, RequestOptions, Tokens } from "./costs.ts";
 
-export type Send<T> = (signal: AbortSignal) => Promise<[T, Tokens | undefined]>;
+/** `check` throws if the response must not be used. It runs after the response has been charged. */
+export type Send<T> = (signal: AbortSignal) => Promise<[response: T, tokens: Tokens | undefined, check?: () => void]>;
 
 interface Request {
   /** The step's name. */
@@ -37,9 +38,10 @@ export async function runRequest<T>(
     Object.assign(notes, { model });
     if (running) running.costNotes = { model };
     try {
-      const [response, tokens] = await send(isNested && signal ? AbortSignal.any([step.signal, signal]) : step.signal);
+      const [response, tokens, check] = await send(isNested && signal ? AbortSignal.any([step.signal, signal]) : step.signal);
       if (tokens !== undefined) meter.charge(tokens);
       Object.assign(notes, { input_tokens: tokens?.input, output_tokens: tokens?.output });
+      check?.();
       return pack(response);
     } catch (error) {
       throw meter.failure(error);

@@ -4,6 +4,7 @@ import { sha256Of } from "../blobs.ts";
 import type { Client, SubmitOptions } from "../client.ts";
 import { ProblemError } from "../errors.ts";
 import { isRecord } from "../json.ts";
+import { charsetOf, inUtf8 } from "../turns/attachments.ts";
 import { contentOfUrl, storeFiles } from "../turns/files.ts";
 import { type ChatMessage, isMessage } from "../turns/records.ts";
 import type { Part } from "./parts.ts";
@@ -95,11 +96,25 @@ function checkedPart(part: Part): UserPart {
     throw invalid(`each part of a user's message must have text or a file, but a part ${shown(part.type)} has neither`);
   const data = contentOfUrl(part.url);
   if (!data?.length) throw invalid("a file must have a valid data: URL, and must not be empty. Links are not fetched");
-  // A browser sends an empty type for a file whose extension it does not know.
-  const givenType = typeof part.mediaType === "string" ? part.mediaType : "";
-  const mediaType = MEDIA_TYPE.exec(givenType)?.[0] ?? "application/octet-stream";
+  const mediaType = mediaTypeOf(part);
+  try {
+    inUtf8({ data, mediaType });
+  } catch (error) {
+    throw invalid((error as Error).message);
+  }
   const filename = typeof part.filename === "string" ? part.filename.slice(0, NAME_CHARACTERS_MAX).toWellFormed() : undefined;
   return { type: "file", mediaType, data, filename };
+}
+
+/** Returns a file's type without parameters other than its charset, which its `data:` URL can declare too. */
+function mediaTypeOf(part: Part): string {
+  const given = typeof part.mediaType === "string" ? part.mediaType : "";
+  const bare = MEDIA_TYPE.exec(given)?.[0];
+  // A browser sends an empty type for a file whose extension it does not know.
+  if (bare === undefined) return "application/octet-stream";
+  const url = String(part.url);
+  const charset = charsetOf(given) ?? charsetOf(url.slice(0, url.indexOf(",")));
+  return charset === undefined ? bare : `${bare};charset=${charset}`;
 }
 
 function shown(value: unknown): string {

@@ -2,10 +2,12 @@
 
 import type { Part } from "../chat/parts.ts";
 import { isRecord } from "../json.ts";
+import { inUtf8 } from "./attachments.ts";
 import { contentOfUrl } from "./files.ts";
 import {
   type ChatMessage,
   isMessage,
+  isRefusedReply,
   isTurnRecord,
   type Memory,
   type Reduction,
@@ -14,9 +16,10 @@ import {
   wasRefused,
 } from "./records.ts";
 
-/** The memory of a turn whose first request was refused. */
+/** The memory of a turn that was refused before it had made a call. */
 export const FORGOTTEN: Memory = { format: "none" };
 const NO_FILE = "(An attached file is not available.)";
+const REFUSED = "(The provider has refused this text, so it is left out.)";
 const DECLINED = "The call was not approved, so it did not happen.";
 export const MAY_HAVE_HAPPENED = "The call was interrupted or has failed, but it may have happened. Check before you repeat it.";
 /** The type of a remembered part that has a response's reasoning as the provider sent it. The page never gets that part. */
@@ -108,7 +111,10 @@ function addRecord(history: Remembered[], record: TurnRecord, turn: number, form
   if (memory?.format === FORGOTTEN.format) {
     // An unanswered prompt before the refused one may have caused the refusal.
     history.length -= unansweredPrompts(history).length;
-    if (wasRefused(record)) history.forEach(dropFiles);
+    if (wasRefused(record)) {
+      history.forEach(dropFiles);
+      blankRefusedTurns(history);
+    }
   } else if (memory?.format === format.name) {
     if (memory.restarts) history.length = 0;
     for (const item of memory.items ?? []) history.push({ item, turn, isSummary: memory.restarts });
@@ -123,6 +129,16 @@ function dropFiles(entry: Remembered): void {
   if (!("message" in entry)) return;
   const parts = entry.message.parts.map((part) => (part.type === "file" ? { type: "text", text: NO_FILE } : part));
   entry.message = { ...entry.message, parts };
+}
+
+/** Keeps only the calls of the turns that were refused in mid-reply, because their texts can cause further refusals. */
+function blankRefusedTurns(history: Remembered[]): void {
+  const refused = new Set(history.filter((entry) => "message" in entry && isRefusedReply(entry.message)).map(({ turn }) => turn));
+  for (const entry of history) {
+    if (!("message" in entry) || !refused.has(entry.turn)) continue;
+    const calls = entry.message.parts.filter((part) => "toolCallId" in part).map((part) => ({ ...part, output: REFUSED }));
+    entry.message = { ...entry.message, parts: [...calls, { type: "text", text: REFUSED }] };
+  }
 }
 
 function unansweredPrompts(history: Remembered[]): ChatMessage[] {
@@ -166,12 +182,17 @@ export function closed(parts: Part[]): Part[] {
   return last !== undefined && "toolCallId" in last ? [...parts, { type: "text", text: REPLY_ENDS }] : parts;
 }
 
+/** Returns what the model remembers of a refused reply. Providers keep refusing a history that has the refused text. */
+export function upToLastCall(parts: Part[]): Part[] {
+  return parts.slice(0, parts.findLastIndex((part) => "toolCallId" in part) + 1);
+}
+
 function contentOf(part: Part): Content {
   if (part.type === "text") return String(part.text);
   const data = part.data instanceof Uint8Array ? part.data : contentOfUrl(part.url);
   if (data === undefined) return NO_FILE;
   const filename = typeof part.filename === "string" ? part.filename : undefined;
-  return { data, mediaType: String(part.mediaType || "application/octet-stream"), filename };
+  return { ...inUtf8({ data, mediaType: String(part.mediaType || "application/octet-stream") }), filename };
 }
 
 export function callOf(part: Part): PastCall {

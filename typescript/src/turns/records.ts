@@ -78,7 +78,11 @@ export function isChatTask(task: Task): task is Task<unknown, ChatData> {
 }
 
 export function wasRefused({ messages }: TurnRecord): boolean {
-  return messages.some(({ metadata }) => metadata?.ended === "refused");
+  return messages.some(isRefusedReply);
+}
+
+export function isRefusedReply({ metadata }: ChatMessage): boolean {
+  return metadata?.ended === "refused";
 }
 
 export function newRecord(turn: string, messages: ChatMessage[], memory?: Memory, reduced?: Reduction): TurnRecord {

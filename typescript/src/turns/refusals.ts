@@ -1,9 +1,10 @@
 // Recognizes whether a provider has refused a request because of its history. Providers say that only in their messages.
 
-import { describe } from "../replay/failures.ts";
+import { describe, refusal, type TaskFailed } from "../replay/failures.ts";
 
 export type Cause = "too_long" | "form" | "unknown";
 
+const FILTERED = "ContentFilterError";
 const STATUSES = [400, 404, 413, 422];
 const anyOf = (...patterns: RegExp[]): RegExp => new RegExp(patterns.map(({ source }) => source).join("|"), "i");
 
@@ -20,6 +21,15 @@ const FORM = anyOf(
   /signature|reasoning_content|encrypted.content|thinking\W+(?:or|block)|\bitems?\b.*(?:not found|expired|without|lacks)/,
   /tool.?(?:use|call|result)|function.?(?:call|response)|\broles?\b|\b(?:messages|contents|input)[.[]\d/,
 );
+
+/** Returns the error of a reply that the provider's content filter has ended. */
+export function filtered(): TaskFailed {
+  return Object.assign(refusal("model_error", "the provider's content filter has refused the request"), { name: FILTERED });
+}
+
+export function isFiltered(error: unknown): boolean {
+  return describe(error).name === FILTERED;
+}
 
 /** Returns nothing if no other history can help, or if the request must not be sent again. */
 export function causeOf(error: unknown): Cause | undefined {

@@ -11,7 +11,7 @@ import { currentDraft, Draft, type TurnOptions } from "./draft.ts";
 import { type Earlier, readEarlier, TURN_ITEMS_MAX } from "./earlier.ts";
 import { storeFiles } from "./files.ts";
 import { History } from "./history.ts";
-import { asMessages, closed, converted, FORGOTTEN, type Format, type NewPart } from "./memory.ts";
+import { asMessages, closed, converted, FORGOTTEN, type Format, type NewPart, upToLastCall } from "./memory.ts";
 import {
   type ChatData,
   type ChatMessage,
@@ -23,7 +23,7 @@ import {
   type Reduction,
 } from "./records.ts";
 import { described } from "./reductions.ts";
-import { causeOf } from "./refusals.ts";
+import { causeOf, isFiltered } from "./refusals.ts";
 
 /** Runs the framework with the history's items and the prompt's items. It returns the result of `newPart`, as items. */
 export type Respond = (draft: Draft, history: unknown[], prompt: unknown[]) => Promise<NewPart>;
@@ -210,6 +210,7 @@ function reasonOf({ ctx, draft, history }: Turn, error: unknown): Ended {
   if (ctx.signal.aborted) return "stopped";
   const { code, retryable } = describe(error);
   if (code === "budget_exhausted") return "budget_exhausted";
+  if (isFiltered(error)) return "refused";
   if (draft.shownParts().length + draft.streamed.length > 0) return "failed";
   if (code === "model_error") return retryable ? "failed" : "refused";
   // A guardrail or an unsupported file fails the turn without a request. Remembering that prompt would fail later turns too.
@@ -218,7 +219,8 @@ function reasonOf({ ctx, draft, history }: Turn, error: unknown): Ended {
 
 /** Returns nothing if the model remembers exactly what the page shows. */
 function partialMemory({ ctx, draft, prompt }: Turn, ended: Ended): Memory | undefined {
-  const parts = closed(draft.rememberedParts());
+  const remembered = draft.rememberedParts();
+  const parts = closed(ended === "refused" ? upToLastCall(remembered) : remembered);
   if (parts.length === 0 && (ended === "refused" || ended === "budget_exhausted")) return FORGOTTEN;
   if (isDeepStrictEqual(parts, draft.shownParts())) return undefined;
   return asMessages([prompt, newReply(ctx.taskId, parts, ended)]);

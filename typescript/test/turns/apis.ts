@@ -50,7 +50,8 @@ interface Output {
   text: string[];
   calls: { id: string; name: string; arguments: string }[];
   usage: { input_tokens: number; output_tokens: number; total_tokens: number };
-  isFiltered: boolean;
+  /** An abnormal stop reason, by its name in chat completions. */
+  finishReason?: string;
   /** Whether the events end after the text. */
   isCut: boolean;
   /** The signature of the reasoning, for the providers that have one. */
@@ -58,9 +59,10 @@ interface Output {
 }
 
 const model = "gpt-4o";
+const CLAUDE_REASONS: Record<string, string> = { content_filter: "refusal", length: "model_context_window_exceeded" };
 const ID_PREFIXES: Record<string, string> = { reasoning: "rs", message: "msg", function_call: "fc" };
 
-function* chat({ id, reasoning, text, calls, usage, isFiltered, isCut, signature }: Output) {
+function* chat({ id, reasoning, text, calls, usage, finishReason, isCut, signature }: Output) {
   const chunk = (delta: object, finish_reason: string | null = null) => {
     const choices = [{ index: 0, delta: { role: "assistant", ...delta }, finish_reason }];
     return { id, object: "chat.completion.chunk", created: 1, model, choices };
@@ -74,10 +76,10 @@ function* chat({ id, reasoning, text, calls, usage, isFiltered, isCut, signature
   }
   const reason = calls.length > 0 ? "tool_calls" : "stop";
   const counts = { prompt_tokens: usage.input_tokens, completion_tokens: usage.output_tokens, total_tokens: usage.total_tokens };
-  yield { ...chunk({}, isFiltered ? "content_filter" : reason), usage: counts };
+  yield { ...chunk({}, finishReason ?? reason), usage: counts };
 }
 
-function* responses({ id, reasoning, text, calls, usage, isFiltered, isCut }: Output) {
+function* responses({ id, reasoning, text, calls, usage, finishReason, isCut }: Output) {
   const output: object[] = [];
   const response = { id: `resp_${id}`, object: "response", created_at: 1, model, output, status: "in_progress" };
   function* item(start: { type: string; [field: string]: unknown }, kind: string, deltas: string[], end: object) {
@@ -102,13 +104,12 @@ function* responses({ id, reasoning, text, calls, usage, isFiltered, isCut }: Ou
       status: "completed",
     });
   }
-  const ending = isFiltered
-    ? { status: "incomplete", incomplete_details: { reason: "content_filter" } }
-    : { status: "completed" };
+  const reason = finishReason === "length" ? "max_output_tokens" : finishReason;
+  const ending = reason ? { status: "incomplete", incomplete_details: { reason } } : { status: "completed" };
   yield { type: `response.${ending.status}`, response: { ...response, ...ending, usage } };
 }
 
-function* messages({ id, reasoning, text, calls, usage, isFiltered, isCut, signature = "signed" }: Output) {
+function* messages({ id, reasoning, text, calls, usage, finishReason, isCut, signature = "signed" }: Output) {
   let index = 0;
   function* block(content_block: object, type: string, field: string, pieces: string[]) {
     if (pieces.length === 0) return;
@@ -128,8 +129,37 @@ function* messages({ id, reasoning, text, calls, usage, isFiltered, isCut, signa
     ]);
   }
   const reason = calls.length > 0 ? "tool_use" : "end_turn";
-  yield { type: "message_delta", delta: { stop_reason: isFiltered ? "refusal" : reason }, usage };
+  const stop_reason = finishReason === undefined ? reason : (CLAUDE_REASONS[finishReason] ?? finishReason);
+  yield { type: "message_delta", delta: { stop_reason }, usage };
   yield { type: "message_stop" };
+}
+
+const ERROR_CODES: Record<number, [openai: string, anthropic: string]> = {
+  400: ["context_length_exceeded", "invalid_request_error"],
+  429: ["rate_limit_exceeded", "rate_limit_error"],
+};
+
+/** Returns the events of a stream that has the status 200, but fails before its first output. */
+export function failedEvents(path: string, status: number, message: string): [opening: object, ...errors: object[]] {
+  const [code, type] = ERROR_CODES[status] ?? ["server_error", "api_error"];
+  if (path === "/v1/messages") {
+    const usage = { input_tokens: 100, output_tokens: 1 };
+    const opening = {
+      type: "message_start",
+      message: { id: "0", type: "message", role: "assistant", model, content: [], usage },
+    };
+    return [opening, { type: "error", error: { type, message } }];
+  }
+  if (path === "/responses") {
+    const response = { id: "resp_0", object: "response", created_at: 1, model, output: [], status: "in_progress" };
+    const failed = { ...response, status: "failed", error: { code, message } };
+    return [
+      { type: "response.created", response },
+      { type: "response.failed", sequence_number: 1, response: failed },
+    ];
+  }
+  const choices = [{ index: 0, delta: { role: "assistant", content: "" }, finish_reason: null }];
+  return [{ id: "0", object: "chat.completion.chunk", created: 1, model, choices }, { error: { code, message } }];
 }
 
 export const EVENTS: Record<string, (output: Output) => Iterable<object>> = {

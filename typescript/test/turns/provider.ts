@@ -5,8 +5,9 @@ import { createServer, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { json } from "node:stream/consumers";
 import { after } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { MOCK_SERVER_OPTIONS } from "../support.ts";
-import { type Body, type Entry, EVENTS, linesOfRequest } from "./apis.ts";
+import { type Body, type Entry, EVENTS, failedEvents, linesOfRequest } from "./apis.ts";
 import type { Strict } from "./strict.ts";
 
 /** The tokens that each finished response is billed. */
@@ -25,6 +26,8 @@ export interface Reply {
   status?: number;
   /** The message of the error that goes with `status`. */
   message?: string;
+  /** Whether that error arrives inside a stream that has the status 200. */
+  isInStream?: boolean;
   billed?: number;
   finishReason?: string;
   /** `hang` keeps the stream open after the text, and `break` closes it there. */
@@ -73,16 +76,28 @@ function stream(response: ServerResponse, path: string, reply: Reply, body: Body
       arguments: JSON.stringify(input),
     })),
     usage: { input_tokens: billed - 10, output_tokens: 10, total_tokens: billed },
-    isFiltered: finishReason === "content_filter",
+    finishReason,
     isCut: end !== undefined,
     signature: isSigned ? strict.signature(body) : undefined,
   });
   response.writeHead(200, { "content-type": "text/event-stream" });
   for (const event of events ?? []) {
     if ("response" in event) strict?.store((event.response as { output: Entry[] }).output);
-    response.write(`${"type" in event ? `event: ${event.type}\n` : ""}data: ${JSON.stringify(event)}\n\n`);
+    response.write(encoded(event));
   }
   if (end !== "hang") response.end();
+}
+
+async function failInStream(response: ServerResponse, path: string, status: number, message: string): Promise<void> {
+  const [opening, ...errors] = failedEvents(path, status, message);
+  response.writeHead(200, { "content-type": "text/event-stream" });
+  response.write(encoded(opening));
+  await sleep(100); // The AI SDK itself handles an error that follows within 50 ms.
+  response.end(errors.map(encoded).join(""));
+}
+
+function encoded(event: object): string {
+  return `${"type" in event ? `event: ${event.type}\n` : ""}data: ${JSON.stringify(event)}\n\n`;
 }
 
 export async function startProvider(): Promise<string> {
@@ -103,8 +118,10 @@ export async function startProvider(): Promise<string> {
     const objection = script?.strict?.objection(body);
     if (objection) script?.refusals.push(objection.message);
     const reply: Reply = objection ?? script?.refuses?.(lines) ?? script?.replies.shift() ?? { status: 400 };
-    if (reply.status === undefined) return stream(response, String(request.url).replace(/\?.*/, ""), reply, body, script?.strict);
+    const path = String(request.url).replace(/\?.*/, "");
+    if (reply.status === undefined) return stream(response, path, reply, body, script?.strict);
     const { message = "The provider's private reason" } = reply;
+    if (reply.isInStream) return failInStream(response, path, reply.status, message);
     response.writeHead(reply.status, { "content-type": "application/json" });
     response.end(JSON.stringify({ type: "error", error: { type: "invalid_request_error", message } }));
   }).listen(0, "127.0.0.1");

@@ -1,12 +1,14 @@
-// The cases of rules.test.ts in which the provider refuses a history.
+// The cases of rules.test.ts in which the provider refuses a history, or does not end a response normally.
 
 import assert from "node:assert/strict";
-import { DONE, HELLO, REFUND, REFUNDED } from "./cases.ts";
+import { CLOSED, DONE, HELLO, REFUND, REFUNDED } from "./cases.ts";
 import { type Conversation, client } from "./conversation.ts";
 import { BILLED, type Reply } from "./provider.ts";
 
 const TOO_LONG: Reply = { status: 400, message: "prompt is too long: 210000 tokens > 200000 maximum" };
 const BAD_CALL: Reply = { status: 400, message: "Tool call id was a but must be a-z, A-Z, 0-9, with a length of 9." };
+const REFUSED: Reply = { text: "Well, first", finishReason: "content_filter" };
+const LEFT_OUT = "(The provider has refused this text, so it is left out.)";
 const turnsOf = (...prompts: string[]) => prompts.flatMap((prompt) => [`user: ${prompt}`, "assistant: Done."]);
 const warningsOf = async (chat: Conversation) => new Set((await client.get(chat.turn)).warnings?.map(({ code }) => code));
 
@@ -21,6 +23,35 @@ export const REFUSAL_CASES: Record<string, (chat: Conversation) => Promise<void>
     assert.deepEqual([await warningsOf(chat), await chat.spent()], [new Set(["history_reduced"]), 5 * BILLED]);
     assert.deepEqual(await chat.memory(), turnsOf("3", "4", "5"));
     assert.equal((await chat.records()).length, 6);
+  },
+  async "11: an error inside a stream counts like its status"(chat) {
+    await sayAll(chat, "1", "2");
+    // The agent for the AI SDK has `attempts: 1`.
+    if (chat.type !== "ai-sdk") chat.replies.push({ status: 429, message: "Please try again later.", isInStream: true });
+    assert.deepEqual(await chat.say("3", { ...TOO_LONG, isInStream: true }, DONE), ["Done."]);
+    assert.equal(await chat.spent(), 3 * BILLED);
+    assert.deepEqual(await chat.memory(), turnsOf("2", "3"));
+  },
+  async "12: no call runs after a response that has not ended normally"(chat) {
+    for (const finishReason of ["length", "content_filter", "a_new_reason"]) {
+      await chat.say("Look", { calls: ["lookup", "lookup"], finishReason }, DONE);
+      chat.replies.length = 0;
+      assert.deepEqual(chat.ran, [], finishReason);
+    }
+    assert.equal(await chat.spent(), chat.requests.length * BILLED);
+    assert.deepEqual(await chat.say("Look", { calls: ["lookup"] }, DONE), ["lookup output-available", "Done."]);
+  },
+  async "6: a refusal after a few words is shown, but forgotten"(chat) {
+    await chat.say("Hello", DONE);
+    assert.deepEqual([await chat.say("Forbidden", REFUSED), chat.ending], [["Well, first"], "refused"]);
+    assert.deepEqual(await chat.memory(), HELLO);
+  },
+  async "6: a refusal after a call keeps that call, and a second one drops the texts around it"(chat) {
+    await chat.say("Forbidden", { calls: ["lookup"] }, REFUSED);
+    assert.equal(chat.ending, "refused");
+    await chat.say("Harmless", REFUSED);
+    assert.deepEqual(chat.requests.at(-1), ["user: Forbidden", "call: lookup", "tool: lookup done", CLOSED, "user: Harmless"]);
+    assert.deepEqual(await chat.memory(), [`user: ${LEFT_OUT}`, "call: lookup", `tool: ${LEFT_OUT}`, `assistant: ${LEFT_OUT}`]);
   },
   async "11: a reduction that has not helped is not kept"(chat) {
     await sayAll(chat, "1", "2", "3", "4");

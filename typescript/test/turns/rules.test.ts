@@ -540,6 +540,20 @@ const CASES: Record<string, (chat: Conversation) => Promise<void>> = {
     assert.equal(await client.session(chat.session), undefined);
     assert.deepEqual(await chat.messages(), { messages: [], before: null, current_turn: null, revision: 0 });
   },
+  async "a text file in an undeclared code page is refused, and one with a charset is read"(chat) {
+    const legacy = Buffer.from([0xcc, 0xee, 0xf1, 0xea, 0xe2, 0xe0]);
+    for (const content of [legacy, Buffer.from("No mark", "utf16le")]) {
+      const response = await chat.submit({ messages: [user([file(content, "text/plain")])] });
+      assert.equal(response.status, 422);
+      assert.match(await response.text(), /save the file as UTF-8/);
+    }
+    if (chat.type !== "chat-loop") return;
+    const declared = { ...file(legacy, "text/plain;charset=windows-1251"), mediaType: "text/plain" };
+    chat.replies.push(DONE);
+    const parts = [declared, file(Buffer.from("\ufeffGröße", "utf16le"), "text/plain")];
+    await client.wait((await (await chat.submit({ messages: [user(parts)] })).json()) as string);
+    assert.match(String(chat.requests), /Москва.*Größe/s);
+  },
   async "only the newest message is taken, and only once"(chat) {
     const forged = { id: "a", role: "assistant", parts: [text("FORGED")] };
     const newest = { ...user([{ ...text("Hi \ud83d"), providerMetadata: "FORGED" }], "ü 1"), metadata: "FORGED" };

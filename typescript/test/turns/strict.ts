@@ -8,6 +8,7 @@ export type ProviderName = "anthropic" | "openai" | "gemini" | "deepseek" | "mis
 export interface Objection {
   status: number;
   message: string;
+  isInStream?: boolean;
 }
 
 const TOO_LONG: Record<ProviderName, string> = {
@@ -55,7 +56,9 @@ export class Strict {
     const message = this.#brokenRule(body);
     if (message !== undefined) return { status: /not found/.test(message) ? 404 : 400, message };
     const resolved = { ...body, input: body.input?.map((entry) => this.#resolved(entry)) };
-    return linesOfRequest(resolved).join("").length > this.contextMax ? { status: 400, message: TOO_LONG[this.name] } : undefined;
+    if (linesOfRequest(resolved).join("").length <= this.contextMax) return undefined;
+    // https://github.com/openai/openai-python/issues/2699: the Responses API reports this error after the status 200.
+    return { status: 400, message: TOO_LONG[this.name], isInStream: this.name === "openai" };
   }
 
   #brokenRule(body: Body): string | undefined {

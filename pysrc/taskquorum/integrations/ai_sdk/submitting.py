@@ -12,6 +12,7 @@ from taskquorum.client.task import Task
 from taskquorum.common.surrogates import well_formed
 from taskquorum.errors import InvalidError, ProblemError
 from taskquorum.integrations.ai_sdk.streams import require_async
+from taskquorum.integrations.chat.attachments import File, charset_of, in_utf8
 from taskquorum.integrations.chat.files import Files, content_of_url, least_size_of_url
 from taskquorum.integrations.chat.records import Json, is_message
 
@@ -118,9 +119,23 @@ def _checked_part(part: Json) -> Json:
     content = content_of_url(part.get("url"))
     if not content:
         raise InvalidError("a file must have a valid data: URL, and must not be empty. Links are not fetched")
-    # A browser sends an empty type for a file whose extension it does not know.
-    media_type = _MEDIA_TYPE.match(str(part.get("mediaType")))
-    checked: Json = {"type": "file", "mediaType": media_type[0] if media_type else "application/octet-stream", "data": content}
+    media_type = _media_type_of(part)
+    try:
+        in_utf8(File(content, media_type))
+    except ValueError as error:
+        raise InvalidError(str(error)) from None
+    checked: Json = {"type": "file", "mediaType": media_type, "data": content}
     if isinstance(part.get("filename"), str):
         checked["filename"] = well_formed(part["filename"][:NAME_CHARACTERS_MAX])
     return checked
+
+
+def _media_type_of(part: Json) -> str:
+    """Returns a file's type without parameters other than its charset, which its `data:` URL can declare too."""
+    given = str(part.get("mediaType"))
+    # A browser sends an empty type for a file whose extension it does not know.
+    if (bare := _MEDIA_TYPE.match(given)) is None:
+        return "application/octet-stream"
+    url: str = part["url"]
+    charset = charset_of(given) or charset_of(url[: url.index(",")])
+    return bare[0] if charset is None else f"{bare[0]};charset={charset}"

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from taskquorum.integrations.chat.attachments import PDF, user_content
+from taskquorum.integrations.chat.attachments import PDF, File, user_content
 from taskquorum.integrations.chat.draft import Draft, ToolCall
 from taskquorum.integrations.chat.files import base64_of
 from taskquorum.integrations.chat.loop import ApiFormat
-from taskquorum.integrations.chat.memory import Call, File, RefusedError, text_of_output
+from taskquorum.integrations.chat.memory import Call, text_of_output
 from taskquorum.integrations.chat.pieces import Kept, Piece, Requested, Result
 from taskquorum.integrations.chat.records import Json
 
@@ -57,17 +57,13 @@ class MessagesFormat(ApiFormat):
         blocks = [block for block in item["content"] if block["type"] not in _THINKING]
         return item | {"content": blocks} if blocks else None
 
-    def is_paused(self, response: Json) -> bool:
-        return response.get("stop_reason") == "pause_turn"
+    def stop_reason(self, response: Json) -> str | None:
+        return response.get("stop_reason")
 
     def read(self, response: Json, draft: Draft) -> tuple[list[Any], list[ToolCall]]:
         # The API can return a text that has only white space, but refuses one in a request.
         blocks = [block for block in response["content"] if block["type"] != "text" or block["text"].strip()]
-        if response.get("stop_reason") == "refusal" and not blocks:
-            raise RefusedError
         calls = [call for block in blocks if (call := _show(block, draft)) is not None]
-        if response.get("stop_reason") == "max_tokens" and calls and blocks[-1]["type"] == "tool_use":
-            calls[-1].input = None  # The limit has cut the arguments off, so the call must not run.
         return [{"role": "assistant", "content": blocks}] if blocks else [], calls
 
 

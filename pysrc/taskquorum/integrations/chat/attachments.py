@@ -1,17 +1,44 @@
-"""Prepares a prompt's files for the APIs that take only text, images and PDF documents."""
+"""Reads a prompt's text files, and prepares its files for the APIs that take only text, images and PDF documents."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from taskquorum.common.json_errors import utf8
-from taskquorum.integrations.chat.memory import File
+from taskquorum.common.texts import decoded
 from taskquorum.integrations.chat.records import Json
 
 PDF: Final = "application/pdf"
 PDF_NAME: Final = "attachment.pdf"
 _OTHER_TEXT_TYPES: Final = ("application/json", "application/xml", "application/yaml", "application/x-yaml")
+_CHARSET: Final = re.compile(r';\s*charset="?([\w.:-]{1,50})', re.ASCII | re.IGNORECASE)
+
+
+class File(NamedTuple):
+    data: bytes
+    media_type: str
+
+
+def charset_of(media_type: str) -> str | None:
+    """Returns the parameter `charset` of a media type or of the head of a `data:` URL."""
+    found = _CHARSET.search(media_type)
+    return None if found is None else found[1]
+
+
+def in_utf8(file: File) -> File:
+    """Returns a text file as UTF-8, and any other file unchanged. Raises ValueError if the text cannot be read."""
+    bare_type = file.media_type.partition(";")[0]
+    if not _is_text(bare_type):
+        return file
+    try:
+        return File(decoded(file.data, charset_of(file.media_type) or "utf-8").encode(), bare_type)
+    except ValueError as error:
+        raise ValueError(f"an attached file of the type {bare_type} cannot be read: {error}") from None
+
+
+def _is_text(media_type: str) -> bool:
+    return media_type.startswith("text/") or media_type in _OTHER_TEXT_TYPES
 
 
 def user_content(content: list[str | File], text_type: str, of_file: Callable[[File], Json]) -> Any:
@@ -25,13 +52,6 @@ def user_content(content: list[str | File], text_type: str, of_file: Callable[[F
 def _sendable(part: str | File) -> str | File:
     if isinstance(part, str) or part.media_type.startswith("image/") or part.media_type == PDF:
         return part
-    if part.media_type.startswith("text/") or part.media_type in _OTHER_TEXT_TYPES:
-        return f"An attached file of the type {part.media_type}:\n{_text_of(part.data)}"
+    if _is_text(part.media_type):
+        return f"An attached file of the type {part.media_type}:\n{part.data.decode()}"
     raise ValueError(f"a file of the type {part.media_type} cannot be sent to the model. Attach text, an image or a PDF")
-
-
-def _text_of(data: bytes) -> str:
-    try:
-        return utf8(data).decode()
-    except ValueError:
-        return data.decode("cp1252", "replace")  # Excel saves CSV like that.

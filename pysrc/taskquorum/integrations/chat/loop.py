@@ -16,6 +16,7 @@ from taskquorum.integrations.chat.draft import Draft, ToolCall, as_json
 from taskquorum.integrations.chat.memory import Call, Format, NewPart
 from taskquorum.integrations.chat.records import Json
 from taskquorum.integrations.chat.turn import Respond, invalid_option
+from taskquorum.integrations.models import endings
 from taskquorum.integrations.models.speech import speaking
 
 Reply = Callable[["Turn"], Awaitable[object]]
@@ -32,8 +33,7 @@ class ApiFormat(Format, Protocol):
 
     def of_results(self, calls: list[Call]) -> list[Any]: ...
 
-    def is_paused(self, response: Json) -> bool:
-        return False
+    def stop_reason(self, response: Json) -> str | None: ...
 
 
 class Turn:
@@ -77,14 +77,20 @@ class Turn:
             raise invalid_option("turn.respond needs a durable client. Wrap yours with durable().")
         if self._form.response_field not in speech.response:
             raise invalid_option(f"turn.respond expects the API {self._form.name}. Check the client and the option api.")
+        stop_reason = self._form.stop_reason(speech.response)
+        abnormal_reason = endings.abnormal_reason([stop_reason])
+        if endings.is_refusal(abnormal_reason):
+            raise memory.RefusedError
         self._draft.begin_response()
         messages, calls = self._form.read(speech.response, self._draft)
         self.messages += messages
         self._calls = calls
         for call in calls:
-            if not isinstance(call.input, dict):
+            if abnormal_reason is not None:
+                self.reject(call, f"The call has not run, because the response was cut off ({abnormal_reason}).")
+            elif not isinstance(call.input, dict):
                 self.reject(call, "The arguments are not a valid JSON object.")
-        return bool(calls) or self._form.is_paused(speech.response)
+        return bool(calls) or stop_reason == "pause_turn"
 
     async def approve(self, call: ToolCall) -> bool:
         """Asks a person whether the call may run. If not, the model is told so, and the call needs no other result."""

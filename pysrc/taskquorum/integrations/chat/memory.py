@@ -6,9 +6,10 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, Literal, NamedTuple, Protocol, TypedDict
 
 from taskquorum.common.json_values import encode
+from taskquorum.integrations.chat.attachments import File, in_utf8
 from taskquorum.integrations.chat.files import content_of_url
 from taskquorum.integrations.chat.pieces import Piece
-from taskquorum.integrations.chat.records import Json, is_message, is_record, was_refused
+from taskquorum.integrations.chat.records import Json, is_message, is_record, is_refused_reply, was_refused
 
 NewPart = tuple[list[Any], bool]
 """The result of `new_part`, as a framework's items."""
@@ -16,8 +17,9 @@ Style = Literal["plain", "text"]
 """How responses are rebuilt: from their texts and calls, or from their texts with a note for each call."""
 
 FORGOTTEN: Final = {"format": "none"}
-"""The memory of a turn whose first request was refused."""
+"""The memory of a turn that was refused before it had made a call."""
 _NO_FILE: Final = "(An attached file is not available.)"
+_REFUSED: Final = "(The provider has refused this text, so it is left out.)"
 DECLINED: Final = "The call was not approved, so it did not happen."
 MAY_HAVE_HAPPENED: Final = "The call was interrupted or has failed, but it may have happened. Check before you repeat it."
 REASONING: Final = "data-reasoning"
@@ -34,15 +36,10 @@ class Reduction(TypedDict, total=False):
 
 
 class RefusedError(Exception):
-    """The provider's content filter has left a response empty."""
+    """The provider's content filter has ended a response."""
 
     def __str__(self) -> str:
         return "the provider's content filter has refused the request"
-
-
-class File(NamedTuple):
-    data: bytes
-    media_type: str
 
 
 class Call(NamedTuple):
@@ -144,6 +141,7 @@ def _add_record(history: list[Remembered], record: Json, turn: int, form: Format
         del history[len(history) - len(_unanswered_prompts(history)) :]
         if was_refused(record):
             history[:] = map(_without_files, history)
+            _blank_refused_turns(history)
     elif memory.get("format") == form.name:
         is_summary = bool(memory.get("restarts"))
         if is_summary:
@@ -160,6 +158,15 @@ def _without_files(entry: Remembered) -> Remembered:
         return entry
     parts = [{"type": "text", "text": _NO_FILE} if part["type"] == "file" else part for part in entry.value["parts"]]
     return entry._replace(value=entry.value | {"parts": parts})
+
+
+def _blank_refused_turns(history: list[Remembered]) -> None:
+    """Keeps only the calls of the turns that were refused in mid-reply, because their texts can cause further refusals."""
+    refused = {entry.turn for entry in history if entry.is_message and is_refused_reply(entry.value)}
+    for position, entry in enumerate(history):
+        if entry.is_message and entry.turn in refused:
+            calls = [part | {"output": _REFUSED} for part in entry.value["parts"] if "toolCallId" in part]
+            history[position] = entry._replace(value=entry.value | {"parts": [*calls, {"type": "text", "text": _REFUSED}]})
 
 
 def _unanswered_prompts(history: Sequence[Remembered]) -> list[Json]:
@@ -206,6 +213,12 @@ def _items_of_response(parts: list[Json], form: Format) -> list[Any]:
     return form.with_reasoning(items, reasoning[-1]) if calls and reasoning else items
 
 
+def up_to_last_call(parts: list[Json]) -> list[Json]:
+    """Returns what the model remembers of a refused reply. Providers keep refusing a history that has the refused text."""
+    ends = [position + 1 for position, part in enumerate(parts) if "toolCallId" in part]
+    return parts[: max(ends, default=0)]
+
+
 def closed(parts: list[Json]) -> list[Json]:
     """Ends a reply with a text, because Mistral refuses a prompt that directly follows a tool's result."""
     said = [part for part in parts if "toolCallId" in part or (part["type"] == "text" and part["text"].strip())]
@@ -219,7 +232,7 @@ def _content_of(part: Json) -> str | File:
     data = part["data"] if isinstance(part.get("data"), bytes) else content_of_url(part.get("url"))
     if data is None:
         return _NO_FILE
-    return File(data, part.get("mediaType") or "application/octet-stream")
+    return in_utf8(File(data, part.get("mediaType") or "application/octet-stream"))
 
 
 def call_of(part: Json) -> Call:

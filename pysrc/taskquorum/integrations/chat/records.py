@@ -41,7 +41,11 @@ def is_chat_data(data: Any) -> bool:
 
 
 def was_refused(record: Json) -> bool:
-    return any(message.get("metadata") == {"ended": "refused"} for message in record["messages"])
+    return any(map(is_refused_reply, record["messages"]))
+
+
+def is_refused_reply(message: Json) -> bool:
+    return message.get("metadata") == {"ended": "refused"}
 
 
 def new_record(turn_id: str, messages: list[Json], memory: Json | None = None, reduced: Mapping[str, Any] | None = None) -> Json:

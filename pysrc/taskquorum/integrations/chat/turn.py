@@ -257,9 +257,11 @@ class _Turn:
             error = error.exceptions[-1]
         if is_budget_exhausted(error):
             return "budget_exhausted"
+        if isinstance(error, memory.RefusedError):
+            return "refused"
         if self._draft.shown_parts() or self._draft.streamed():
             return "failed"
-        if isinstance(error, memory.RefusedError) or provider_errors.is_final(error) or self._form.is_refusal(error):
+        if provider_errors.is_final(error) or self._form.is_refusal(error):
             return "refused"
         # A guardrail or an unsupported file fails the turn without a request. Remembering that prompt would fail later turns too.
         may_be_rejected = self._history.has_unchecked_files or self._draft.sent is None
@@ -271,7 +273,8 @@ class _Turn:
 
     def partial_memory(self, ended: Ended) -> Json | None:
         """Returns None if the model remembers exactly what the page shows."""
-        parts = memory.closed(self._draft.remembered_parts(self._remark()))
+        remembered = self._draft.remembered_parts(self._remark())
+        parts = memory.closed(memory.up_to_last_call(remembered) if ended == "refused" else remembered)
         if not parts and ended in ("refused", "budget_exhausted"):
             return memory.FORGOTTEN
         if parts == self._draft.shown_parts():

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 from langchain_core.messages import AIMessage, BaseMessage, HumanMessage, ToolMessage, messages_from_dict
 
-from taskquorum.integrations.chat.attachments import PDF, PDF_NAME, user_content
+from taskquorum.integrations.chat.attachments import PDF, PDF_NAME, File, user_content
 from taskquorum.integrations.chat.draft import as_json
 from taskquorum.integrations.chat.files import base64_of
-from taskquorum.integrations.chat.memory import Call, File, Format, NewPart, new_part
+from taskquorum.integrations.chat.memory import Call, Format, NewPart, new_part
 from taskquorum.integrations.chat.pieces import Kept, Piece, Requested, Result, texts_of
 from taskquorum.integrations.chat.records import Json
 

@@ -20,7 +20,6 @@ from langgraph.errors import GraphInterrupt
 
 from taskquorum import current
 from taskquorum.integrations.chat.draft import Draft, ToolCall
-from taskquorum.integrations.chat.memory import RefusedError
 from taskquorum.integrations.chat.turn import invalid_option
 from taskquorum.integrations.langchain import chat_memory
 from taskquorum.integrations.langchain.chat_middleware import Middleware
@@ -99,7 +98,7 @@ class Speaker(BaseCallbackHandler):
                 response = await handler(request)
             self._is_unchecked = True
             if isinstance(message := response.result[0], AIMessage):
-                _check_finished(message)
+                _check_arguments(message)
                 self._rename_calls(message, response.result[1:])
         except Exception as error:
             self._error = error
@@ -201,15 +200,6 @@ class Speaker(BaseCallbackHandler):
         return {"type": "approve" if await self._draft.approve(call) else "reject"}
 
 
-def _check_finished(message: AIMessage) -> None:
-    metadata = message.response_metadata
-    details = metadata.get("incomplete_details") or {}
-    is_filtered = "content_filter" in (metadata.get("finish_reason"), details.get("reason"))
-    if (is_filtered or metadata.get("stop_reason") == "refusal") and not message.text:
-        raise RefusedError
-    reasons = {metadata.get("finish_reason"), metadata.get("stop_reason"), details.get("reason")}
-    # LangChain completes the JSON of a streamed call, so the order 1234 could become the order 12.
-    if message.tool_calls and not reasons.isdisjoint(("length", "max_tokens", "max_output_tokens", "content_filter")):
-        raise ValueError("the response was cut off within a tool call, so its calls have not run. Raise the model's max_tokens.")
+def _check_arguments(message: AIMessage) -> None:
     if message.invalid_tool_calls and not message.tool_calls:
         raise ValueError(f"the model has called {message.invalid_tool_calls[0]['name']} with arguments that are not valid JSON")

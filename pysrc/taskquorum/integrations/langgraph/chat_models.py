@@ -20,6 +20,7 @@ from pydantic_core import to_jsonable_python
 
 from taskquorum import current, current_or_none
 from taskquorum.common.patches import has_http_hooks
+from taskquorum.integrations.model_endings import check_ending
 from taskquorum.integrations.models import (
     Codec,
     LiveCall,
@@ -32,6 +33,7 @@ from taskquorum.integrations.models import (
     without_retries,
 )
 from taskquorum.integrations.models.estimates import chosen_limit
+from taskquorum.integrations.models.speech import current_speech
 
 _CALLS: Final = "_taskquorum_calls"
 """The attribute in which a chat model keeps its `ModelCalls`.
@@ -238,7 +240,17 @@ class _Tokens(BaseCallbackHandler):
     def finish(self, message: AIMessage) -> ModelResult:
         if not self._has_emitted:
             self._live.emit(str(message.text))
+        _check_ending(message)
         return _result(message)
+
+
+def _check_ending(message: AIMessage) -> None:
+    """LangChain completes the JSON of a streamed call that was cut off, so the order 1234 could become the order 12."""
+    metadata = message.response_metadata
+    stop_reasons = [metadata.get(name) for name in ("finish_reason", "stop_reason", "stopReason", "done_reason")]
+    stop_reasons.append((metadata.get("incomplete_details") or {}).get("reason"))
+    has_calls = bool(message.tool_calls)
+    check_ending(stop_reasons, has_calls=has_calls, is_reply=current_speech.get() is not None, error_class=ValueError)
 
 
 def _raise_lost_cancellation() -> None:
@@ -270,7 +282,9 @@ class _Chunks:
         return self._live.is_closed and not self.is_finishing
 
     def result(self) -> ModelResult:
-        result = _result(_joined(self._chunks))
+        message = _joined(self._chunks)
+        _check_ending(message)
+        result = _result(message)
         return dataclasses.replace(result, usage=None) if self._is_cut else result
 
 

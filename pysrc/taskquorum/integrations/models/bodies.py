@@ -105,7 +105,7 @@ class SyncBody(_Body):
 
 def streamed_response(library: Any, request: Any, body: AsyncBody | SyncBody) -> Any:
     """Returns a response of `httpx` or `httpx2` with this body."""
-    body.__class__ = _joined(
+    body.__class__ = with_base(
         cast(type, type(body)), library.AsyncByteStream if isinstance(body, AsyncBody) else library.SyncByteStream
     )
     headers = (body.first and body.first.headers) or {}
@@ -114,5 +114,6 @@ def streamed_response(library: Any, request: Any, body: AsyncBody | SyncBody) ->
 
 
 @functools.cache
-def _joined(body: Any, stream: type) -> Any:
+def with_base(body: Any, stream: type) -> Any:
+    """Returns a body's class with the base class that `httpx` or `httpx2` requires of a stream."""
     return type(body.__name__, (body, stream), {})

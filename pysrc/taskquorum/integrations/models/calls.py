@@ -506,12 +506,15 @@ class _Work(ModelWork):
         request = result.request or self._request
         model = result.model or request.model
         failure = self._live.failure
+        rejection = None if self._live.is_closed else self._meter.rejection
         if self._meter.cut_at:
             self._live._held.clear()
         self._live._release()
         self._note(model, usage := self._meter.settle(result if failure is None else None))
         if failure is not None:
             raise ConnectionError(f"the stream of {model!r} has failed: {failure.get('code') or 'it ended early'}")
+        if rejection is not None:
+            raise rejection
         response_id = result.response.get("id") if isinstance(result.response, dict) else None
         attributes = {
             "gen_ai.response.model": model,

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import re
 from collections.abc import Callable
 from typing import Any, Final
 
+from taskquorum.integrations.models import endings
 from taskquorum.integrations.models.apis.api import Api
 from taskquorum.integrations.models.endpoints import Json, plain_text
 from taskquorum.integrations.models.server_events import ServerEvents, parsed
@@ -14,7 +14,6 @@ from taskquorum.integrations.models.usage import Reading, read_usage
 
 _CUT_REASONS: Final = frozenset({"length", "max_tokens", "max_output_tokens", "MAX_TOKENS", "incomplete"})
 _OUTPUTS: Final = ("choices", "candidates", "content", "data", "output", "steps")
-_ERROR_STATUSES: Final = {"server_error": 500, "rate_limit_exceeded": 429, "rate_limit_error": 429, "overloaded_error": 529}
 _NOT_GENERATED: Final = frozenset({"type", "role", "id", "signature", "thoughtSignature", "audio", "inlineData"})
 RECEIVED_BYTES_PER_TOKEN: Final = 4
 
@@ -58,13 +57,10 @@ class Exchange:
         )
         if self.is_stream or not error:
             return None
-        fields = error if isinstance(error, dict) else {}
-        for code in (str(fields.get("code")), str(fields.get("type"))):
-            if re.fullmatch(r"[45]\d\d", code) or code in _ERROR_STATUSES:
-                return _ERROR_STATUSES.get(code) or int(code)
-        # Treat an error with an unknown code as a 502. However, a body with a `status` field is a final result, such as a
-        # refusal, and keeps the HTTP status 200.
-        return None if "status" in response else 502
+        status = endings.status_of(error)
+        # A body with a `status` field is a final result, such as a refusal, unless its error can pass.
+        is_final_result = "status" in response and status in (None, 400)
+        return None if is_final_result else status or 502
 
     @property
     def is_job(self) -> bool:
@@ -141,11 +137,14 @@ class Exchange:
                     isinstance(delta, dict) and delta.get("stop_reason"),
                     (part.get("promptFeedback") or {}).get("blockReason"),
                 ]
-                self.stop_reasons.update(str(reason) for reason in reasons if reason)
+                # Only the first counts, because vLLM puts the token that has ended the text into `stop_reason`.
+                if (first := next(filter(None, reasons), None)) is not None:
+                    self.stop_reasons.add(str(first))
             if (reason := self.api.stop_reason(whole)) is not None:
                 self.stop_reasons.add(reason)
             if event.get("type") in ("response.completed", "response.incomplete") or whole.get("incomplete_details"):
-                self.stop_reasons.add(str((whole.get("incomplete_details") or {}).get("reason", "completed")))
+                reason = (whole.get("incomplete_details") or {}).get("reason")
+                self.stop_reasons.add(str(reason or whole.get("status") or "completed"))
 
 
 def _generated_bytes(delta: Any) -> int:

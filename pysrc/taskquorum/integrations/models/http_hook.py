@@ -13,20 +13,32 @@ import functools
 import importlib
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from taskquorum import Context
 from taskquorum.agent.for_adapters import current, follow_submits, running_loop, submitter
 from taskquorum.common.patches import Patch
 from taskquorum.integrations.models.apis import api_of
+from taskquorum.integrations.models.apis.api import Api
 from taskquorum.integrations.models.endpoints import Json
 from taskquorum.integrations.models.exchanges import Exchange
 from taskquorum.integrations.models.fair_reads import FREE_PIECES, fair_reads
+from taskquorum.integrations.models.openings import opened, opened_sync
 from taskquorum.integrations.models.text_batches import TextBatches, can_batch
 from taskquorum.integrations.models.text_deltas import Chunk
 
-Handling = Generator[tuple[Any, bool], Any, Any]
-"""Each yielded request comes with a flag, which is true if the whole response is needed even for a streaming caller."""
+
+class Outgoing(NamedTuple):
+    """A request that a handler wants to have sent."""
+
+    request: Any
+    is_whole: bool = False
+    """Whether the whole response is needed even for a streaming caller."""
+    api: Api | None = None
+    """If it is given, a stream of this API is read up to its first output, and an earlier error gets a status of its own."""
+
+
+Handling = Generator[Outgoing, Any, Any]
 
 
 class Recorder(Protocol):
@@ -67,10 +79,12 @@ def _wrap(library: Any, handler_for: Callable[[Any], Handling | Recorder | None]
         response = None
         while True:
             try:
-                request, is_whole = handling.send(response)
+                request, is_whole, api = handling.send(response)
             except StopIteration as end:
                 return end.value
             response = send(self, request, **options)
+            if api is not None and _has_events(response):
+                response = opened_sync(library, response, api)
             if is_whole or response.is_client_error:
                 response.read()
 
@@ -88,12 +102,14 @@ def _wrap(library: Any, handler_for: Callable[[Any], Handling | Recorder | None]
         response = None
         while True:
             try:
-                request, is_whole = handling.send(response)
+                request, is_whole, api = handling.send(response)
             except StopIteration as end:
                 return end.value
             token = is_sending.set(True)
             try:
                 response = await send_async(self, request, **options)
+                if api is not None and _has_events(response):
+                    response = await opened(library, response, api)
             finally:
                 is_sending.reset(token)
             if is_whole or response.is_client_error:
@@ -101,6 +117,10 @@ def _wrap(library: Any, handler_for: Callable[[Any], Handling | Recorder | None]
 
     Patch.HTTPX.replace(library.Client, "send", blocking)
     Patch.HTTPX.replace(library.AsyncClient, "send", awaiting)
+
+
+def _has_events(response: Any) -> bool:
+    return bool(response.is_success) and "event-stream" in response.headers.get("content-type", "")
 
 
 def with_body(request: Any, body: Json, suffix: str = "") -> Any:

@@ -19,7 +19,7 @@ from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.endpoints import count
 from taskquorum.integrations.models.estimates import OUTPUT_TOKENS_MAX, Input
 from taskquorum.integrations.models.exchanges import RECEIVED_BYTES_PER_TOKEN, Exchange
-from taskquorum.integrations.models.http_hook import Handling, follow, with_body
+from taskquorum.integrations.models.http_hook import Handling, Outgoing, follow, with_body
 from taskquorum.integrations.models.prices import Price, amounts_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
 from taskquorum.integrations.models.refusals import Objection
@@ -79,6 +79,8 @@ class Meter:
         """Whether a busy agent may pass the text of a stream on in batches."""
         self.adds_usage = False
         """True if the adapter has added `stream_options.include_usage`. The field is removed if the provider rejects it."""
+        self.rejection: Exception | None = None
+        """The error with which the call fails after its response has been charged."""
         self._is_in_transit = self._was_cut = self._has_asked = False
         self._input = Input(request.estimate_input_tokens())
         self.estimate = ElasticEstimate(self._cost(request, self._input, self._expected))
@@ -127,7 +129,7 @@ class Meter:
             given = Input.of(exchange.body)
             if given.needs_counting and (counting := exchange.api.counting_request(exchange.body)) is not None:
                 if http_request.content not in self._counted:
-                    counted = yield with_body(http_request, counting[1], counting[0]), True
+                    counted = yield Outgoing(with_body(http_request, counting[1], counting[0]), is_whole=True)
                     self._counted[http_request.content] = count(parsed(counted.content), "input_tokens")
                 given.tokens = self._counted[http_request.content] or given.tokens
             limit = self._fit(exchange, request, given, is_signed)
@@ -154,7 +156,10 @@ class Meter:
             self._is_in_transit = self._has_asked = True
             changed = body if limit is None else estimates.with_output_limit(body, paths[0], limit)
             is_whole = not exchange.asks_for_stream and ":stream" not in exchange.url
-            response = yield http_request if changed is exchange.body else with_body(http_request, changed), is_whole
+            # The first event of a background job has the id that its caller needs, possibly long before any output.
+            held_api = None if body.get("background") else exchange.api
+            outgoing = http_request if changed is exchange.body else with_body(http_request, changed)
+            response = yield Outgoing(outgoing, is_whole, held_api)
             self._is_in_transit = False
             status = response.status_code
             text = response.text if response.is_client_error else ""
@@ -245,6 +250,11 @@ class Meter:
             if one.limit and one.exchange.has_reached(one.limit):
                 return one.limit
         return None
+
+    @property
+    def stop_reasons(self) -> set[str]:
+        """The stop reasons of the latest response that has passed through httpx."""
+        return self._latest.exchange.stop_reasons if self._latest else set()
 
     def failure(self) -> dict[str, Any] | None:
         return self._sent[-1].exchange.failure() if self._sent else None
@@ -341,7 +351,7 @@ class Meter:
         if cut_at is not None:
             self._after_cut(cut_at)
         refusal, self._refusal, self._sent, self._has_asked, self._reached = self._refusal, None, [], False, None
-        self._latest = self._streamed_bytes = None
+        self._latest = self._streamed_bytes = self.rejection = None
         if refusal is not None:
             raise refusal
         return usage

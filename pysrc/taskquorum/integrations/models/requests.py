@@ -30,7 +30,7 @@ from taskquorum.integrations.models.apis import api_of, google, is_model_path, o
 from taskquorum.integrations.models.charges import cost_of_reading
 from taskquorum.integrations.models.estimates import Input
 from taskquorum.integrations.models.exchanges import Exchange
-from taskquorum.integrations.models.http_hook import Handling, Recorder, follow, install, is_sending
+from taskquorum.integrations.models.http_hook import Handling, Outgoing, Recorder, follow, install, is_sending
 from taskquorum.integrations.models.meter import Meter
 from taskquorum.integrations.models.prices import Price
 from taskquorum.integrations.models.records import ModelRequest
@@ -116,7 +116,7 @@ def _check_in_rerun(ctx: Context, exchange: Exchange) -> None:
 
 def _observe(ctx: Context, request: Any, exchange: Exchange) -> Handling:
     variables = contextvars.copy_context()
-    response = yield request, False
+    response = yield Outgoing(request)
     if response.is_success:
         exchange.on_end = lambda: variables.run(_charge, ctx, exchange)
         follow(response, exchange)

@@ -21,6 +21,7 @@ from taskquorum import Context
 from taskquorum.agent.for_adapters import holding_text, send_output, spawn
 from taskquorum.integrations.models.apis.api import Api, TextDelta
 from taskquorum.integrations.models.batch_clock import batch_clock, collect
+from taskquorum.integrations.models.openings import original_body
 from taskquorum.integrations.models.text_deltas import Chunk, deltas_in, joined
 
 if sys.platform != "win32":
@@ -176,7 +177,7 @@ def can_batch(response: Any) -> bool:
 
     Other code, such as a timeout around the whole body, may rely on staying in the asyncio task that has begun to read.
     """
-    body = getattr(response.stream, "_stream", None)
+    body = getattr(original_body(response), "_stream", None)
     return type(body).__module__.endswith("._transports.default")
 
 

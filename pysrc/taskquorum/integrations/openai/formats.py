@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from taskquorum.integrations.chat.attachments import PDF, PDF_NAME, user_content
+from taskquorum.integrations.chat.attachments import PDF, PDF_NAME, File, user_content
 from taskquorum.integrations.chat.draft import Draft, ToolCall
 from taskquorum.integrations.chat.files import url_of_content
 from taskquorum.integrations.chat.loop import ApiFormat
-from taskquorum.integrations.chat.memory import Call, File, RefusedError, text_of_output
+from taskquorum.integrations.chat.memory import Call, text_of_output
 from taskquorum.integrations.chat.pieces import Kept, Piece, Requested, Result, parsed, texts_of
 from taskquorum.integrations.chat.records import Json
 from taskquorum.integrations.openai.chat import ChatCompletions
@@ -56,12 +56,14 @@ class ChatFormat(ApiFormat):
     def with_reasoning(self, items: list[Any], reasoning: Any) -> list[Any]:
         return [items[0] | {"reasoning_content": reasoning}, *items[1:]]
 
+    def stop_reason(self, response: Json) -> str | None:
+        choice: Json = response["choices"][0]
+        return choice.get("finish_reason")
+
     def read(self, response: Json, draft: Draft) -> tuple[list[Any], list[ToolCall]]:
         choice = response["choices"][0]
         message = {name: value for name, value in choice["message"].items() if value and name not in ("annotations", "refusal")}
         text = message.get("content") or choice["message"].get("refusal") or ""
-        if choice.get("finish_reason") == "content_filter" and not text:
-            raise RefusedError
         draft.add_text("reasoning", ChatCompletions.reasoning(response))
         draft.add_text("text", text)
         # DeepSeek refuses a history in which a message with calls lacks this field, even if it was empty.
@@ -115,9 +117,12 @@ class ResponsesFormat(ApiFormat):
             return texts_of(item.get("content"))
         return [Kept(item)] if kind in ("message", "compaction") else []
 
+    def stop_reason(self, response: Json) -> str | None:
+        details: Json = response.get("incomplete_details") or {}
+        return details.get("reason") or response.get("status")
+
     def read(self, response: Json, draft: Draft) -> tuple[list[Any], list[ToolCall]]:
         items = response["output"]
-        check_not_filtered(response)
         calls = [call for item in items if (call := show_item(item, draft)) is not None]
         return without_final_reasoning(items), calls
 
@@ -128,12 +133,6 @@ def without_final_reasoning(items: list[Any]) -> list[Any]:
     while kept and kept[-1].get("type") == "reasoning":
         kept.pop()
     return kept
-
-
-def check_not_filtered(response: Json) -> None:
-    is_filtered = (response.get("incomplete_details") or {}).get("reason") == "content_filter"
-    if is_filtered and not any(item.get("content") for item in response["output"]):
-        raise RefusedError
 
 
 def show_item(item: Json, draft: Draft) -> ToolCall | None:

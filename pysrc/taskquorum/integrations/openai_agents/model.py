@@ -30,10 +30,11 @@ from openai.types.responses import Response
 
 from taskquorum import current
 from taskquorum.common.patches import has_http_hooks
-from taskquorum.integrations.models import LiveCall, ModelCalls, ModelRequest, ModelResult, Usage
+from taskquorum.integrations.chat.memory import RefusedError
+from taskquorum.integrations.model_endings import check_ending
+from taskquorum.integrations.models import LiveCall, ModelCalls, ModelRequest, ModelResult, Usage, endings
 from taskquorum.integrations.models.calls import note_added_usage
 from taskquorum.integrations.models.speech import current_speech
-from taskquorum.integrations.openai.formats import check_not_filtered
 from taskquorum.integrations.openai.responses import Responses
 from taskquorum.integrations.openai_agents.reader import EVENTS, Reader
 
@@ -58,6 +59,7 @@ def recorded_model(model: Model, calls: ModelCalls, next_turn: NextTurn, reader:
         async def send(live: LiveCall) -> ModelResult:
             with provider_managed_retries_disabled(True):
                 response = await model.get_response(*_limited(model, arguments, live), **keywords)
+            _check_ending(response.output)
             live.emit("".join(text for item in response.output for _, text in _texts(item)))
             record = {
                 "output": [_dump(item) for item in response.output],
@@ -137,8 +139,9 @@ async def _forward(events: AsyncGenerator[Any], live: LiveCall, requested_tier: 
         async for event in events:
             if event.type in _LAST_EVENTS:
                 last = event
-                if event.type == "response.incomplete" and current_speech.get() is not None:
-                    check_not_filtered(_dump(event.response))  # The SDK's own error would name the reason only in its text.
+                is_refused = endings.is_refusal(getattr(event.response.incomplete_details, "reason", None))
+                if is_refused and current_speech.get() is not None:
+                    raise RefusedError  # The SDK's own error would name the reason only in its text.
                 continue
             live.send(event)
             live.emit_reasoning(Responses.reasoning, vars(event))
@@ -151,11 +154,18 @@ async def _forward(events: AsyncGenerator[Any], live: LiveCall, requested_tier: 
     if last is None:
         raise ModelBehaviorError("the model's stream ended without a response. Check that the provider sends response.completed.")
     response = last.response
+    _check_ending(response.output or items)
     # The response repeats the request's instructions and tool definitions. Do not record them, because they are the same in every
     # turn.
     record = _dump(response) | {"instructions": None, "tools": [], "output": [_dump(item) for item in response.output or items]}
     usage = _usage(response.usage, response.service_tier or requested_tier)
     return ModelResult(record | {"last_event": [last.type, last.sequence_number]}, usage, response.model)
+
+
+def _check_ending(output: list[Any]) -> None:
+    """The SDK itself refuses an incomplete response of the Responses API, but drops the stop reason of a chat completion."""
+    has_calls = any(item.type in ("function_call", "custom_tool_call") for item in output)
+    check_ending((), has_calls=has_calls, is_reply=current_speech.get() is not None, error_class=ModelBehaviorError)
 
 
 def _unfinished(items: list[Any]) -> dict[str, Any]:

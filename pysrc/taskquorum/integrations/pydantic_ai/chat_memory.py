@@ -27,7 +27,8 @@ from pydantic_ai.messages import (
 from pydantic_ai.models import ModelRequestContext
 
 from taskquorum.agent.for_adapters import is_final
-from taskquorum.integrations.chat.memory import Call, File, Format
+from taskquorum.integrations.chat.attachments import File
+from taskquorum.integrations.chat.memory import Call, Format
 from taskquorum.integrations.chat.pieces import Kept, Piece, Requested, Result
 
 _NOT_STORED: Final = ("instructions", "run_id", "request_timestamp", "duration")

@@ -16,6 +16,9 @@ class Messages(Api):
     counted_fields = ("model", "messages", "system", "tools", "tool_choice", "thinking", "output_config")
     has_early_usage = True
 
+    def is_opening(self, event: Json) -> bool:
+        return event.get("type") in ("message_start", "ping")
+
     def text_delta(self, event: Json) -> TextDelta | None:
         match event:
             case {"type": "content_block_delta", "delta": {"type": "text_delta", "text": str(text)}} if text:

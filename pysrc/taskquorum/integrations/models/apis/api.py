@@ -86,6 +86,10 @@ class Api:
         """For a binary stream, returns a function that takes its next bytes and returns the events that are now complete."""
         return None
 
+    def is_opening(self, event: Json) -> bool:
+        """Returns whether a stream event only announces the response, or keeps its connection alive."""
+        return False
+
     def text_delta(self, event: Json) -> TextDelta | None:
         """Returns None for an event that says anything besides text. The streams of an API that always does are not batched."""
         return None

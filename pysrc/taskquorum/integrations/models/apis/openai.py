@@ -29,6 +29,15 @@ class Chat(_Choices):
         is_openai_model = re.match(r"(?:ft:)?(?:gpt-(?!oss)|chatgpt|o\d)", str(body.get("model")))
         return list(self.limit_fields if is_openai_model else reversed(self.limit_fields))
 
+    def is_opening(self, event: Json) -> bool:
+        match event.get("choices"):
+            case []:
+                return not event.get("usage")
+            case [{"delta": dict(delta), **choice}]:
+                has_output = any(value for name, value in delta.items() if name != "role")
+                return not has_output and not choice.get("finish_reason")
+        return False
+
     def text_delta(self, event: Json) -> TextDelta | None:
         text = plain_text(event)
         return TextDelta(event, event.get("id"), text) if text else None
@@ -60,6 +69,9 @@ class Responses(Api):
         "previous_response_id",
         "truncation",
     )
+
+    def is_opening(self, event: Json) -> bool:
+        return event.get("type") in ("response.created", "response.queued", "response.in_progress", "keepalive")
 
     def text_delta(self, event: Json) -> TextDelta | None:
         text = event.get("delta")
