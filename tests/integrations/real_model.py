@@ -36,6 +36,14 @@ INSTALL_S = 1_200
 QUESTION: Any = [{"role": "user", "content": "What is the capital of France?"}]
 GOALS = ("Port a.py.", "Port a.py and b.py.", "Port shop.py, and then review it.")
 PLAN_TOKENS_MAX = 400
+# Without an example, so small a model adds tasks until it is cut off.
+EXAMPLE_GOAL = "Port cart.py, and then review it."
+EXAMPLE_PLAN = {
+    "tasks": [
+        {"task_type": "port", "name": "cart", "data": {"path": "cart.py"}, "dependencies": [], "capabilities": {"code": 0.5}},
+        {"task_type": "review", "name": "check", "data_json": "null", "dependencies": ["cart"], "capabilities": {"code": 0.5}},
+    ]
+}
 
 
 def prepare() -> None:
@@ -129,10 +137,15 @@ async def plan_and_run(ctx: Any, client: AsyncOpenAI, goal: str) -> dict[str, An
     types = await ctx.task_types(["port", "review"])
     schema = Dag.plan_schema(types)
     offered = " ".join(f"{one['name']}: {one['description']}" for one in types)
-    prompt = f"Write a short plan in JSON, with at most three tasks. The task types are: {offered} The goal is: {goal}"
+    messages: Any = [
+        {"role": "system", "content": f"Write a short plan in JSON for the user's goal. The task types are: {offered}"},
+        {"role": "user", "content": EXAMPLE_GOAL},
+        {"role": "assistant", "content": json.dumps(EXAMPLE_PLAN)},
+        {"role": "user", "content": goal},
+    ]
     response = await client.chat.completions.create(
         model="smol",
-        messages=[{"role": "user", "content": prompt}],
+        messages=messages,
         max_tokens=PLAN_TOKENS_MAX,
         response_format={"type": "json_schema", "json_schema": {"name": "plan", "schema": schema, "strict": True}},
     )
