@@ -380,6 +380,37 @@ test("a stream that was cut off is requested again", async () => {
   assert.deepEqual([task.result, task.text], ["Whole", "Whole"]);
 });
 
+test("a response with a cut call runs no tool, and only the task's next attempt asks again", async (t) => {
+  const { model } = scripted([["Whole"]]);
+  const content = [{ type: "tool-call", toolCallId: "1", toolName: "find", input: '{"id":1}' }];
+  const cut = [{ content, finishReason: { unified: "length" }, usage, warnings: [] }];
+  const cutOnce = new MockLanguageModelV4({ doGenerate: async (params) => cut.pop() ?? model.doGenerate(params) });
+  const ran: string[] = [];
+  const tools = { find: tool({ inputSchema, execute: () => ran.push("find") }) };
+  const id = await submit(t, async (ctx) => {
+    ran.push("attempt");
+    const durable = { model: durableModel(ctx, cutOnce, { price }), tools: durableTools(ctx, tools) };
+    return (await generateText({ ...durable, prompt: "Hi" })).text;
+  });
+  assert.deepEqual([(await client.wait(id)).result, ran, await costOf(id)], ["Whole", ["attempt", "attempt"], 2 * COST]);
+});
+
+test("an error before a stream's first output costs nothing, and a filter's is not retried", async (t) => {
+  const parts = [
+    { type: "stream-start", warnings: [] },
+    { type: "custom", kind: "anthropic.message_start" },
+    { type: "error", error: { code: "content_filter", message: "no" } },
+  ];
+  const model = new MockLanguageModelV4({ doStream: async () => ({ stream: ReadableStream.from(parts) }) });
+  const work = (ctx: Context) =>
+    streamText({ model: durableModel(ctx, model, { price }), prompt: "Hi", maxOutputTokens: 9 }).text;
+  const id = await submit(t, work, { max_cost: 1_000 });
+  assert.deepEqual(
+    [(await client.wait(id)).error?.code, model.doStreamCalls.length, (await costOf(id)) ?? 0],
+    ["model_error", 1, 0],
+  );
+});
+
 test("a model with emit: false streams nothing, and is charged by the price list", async () => {
   const model = Object.assign(scripted([["Draft"]]).model, { provider: "openai.chat", modelId: "gpt-4o" });
   const task = await inMemory(

@@ -2,8 +2,7 @@
 
 import { APICallError } from "ai";
 import { isRecord } from "../json.ts";
-import { refusal } from "../replay/failures.ts";
-import { filtered } from "../turns/refusals.ts";
+import { filtered, incompleteCall } from "../turns/refusals.ts";
 
 const NORMAL = new Set([
   "compaction",
@@ -27,7 +26,7 @@ const STATUSES: [RegExp, number][] = [
   [/overloaded/, 529],
   [/server_error|api_error/, 500],
   [/request_too_large/, 413],
-  [/context_length|invalid_|image_|_policy/, 400],
+  [/content_filter|context_length|invalid_|image_|_policy/, 400],
 ];
 
 export interface FinishReason {
@@ -43,7 +42,8 @@ export function checkEnding(finishReason: FinishReason, parts: { type: string }[
   if (isReply && isRefused) throw filtered();
   if (!parts.some(isLocalCall)) return;
   const problem = `the model's response has ended with "${reason}", so its tool calls may be incomplete and have not run`;
-  throw refusal("model_error", `${problem}. If it was too long, raise maxOutputTokens or shorten the input`);
+  // A chat turn keeps its failed reply instead of making another attempt.
+  throw incompleteCall(`${problem}. If it was too long, raise maxOutputTokens or shorten the input`, { retryable: !isReply });
 }
 
 /** The provider's own reason comes first, because the AI SDK takes some unknown ones for a normal end with tool calls. */

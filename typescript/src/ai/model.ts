@@ -231,7 +231,7 @@ function textOf(part: Part): string {
 async function collect(stream: ReadableStream<StreamPart>, onPart: (part: StreamPart) => void): Promise<[StreamPart[], Finish]> {
   const parts: StreamPart[] = [];
   for await (const part of stream) {
-    if (part.type === "error") throw parts.every(isOpening) ? withStatus(part.error) : part.error;
+    if (part.type === "error") throw parts.some(isOutput) ? part.error : withStatus(part.error);
     onPart(part);
     const last = parts.at(-1);
     const continues = last && "delta" in last && "delta" in part && last.type === part.type && last.id === part.id;
@@ -243,8 +243,8 @@ async function collect(stream: ReadableStream<StreamPart>, onPart: (part: Stream
   return [parts, finish];
 }
 
-function isOpening({ type }: StreamPart): boolean {
-  return type === "stream-start" || type === "response-metadata";
+function isOutput({ type }: StreamPart): boolean {
+  return /^(?:text-|reasoning-|tool-|file$|source$)/.test(type);
 }
 
 /** Providers emit a `finish` part even if the connection closes early, but that part then has no reason from the model. */

@@ -4,6 +4,7 @@ import type { Context } from "../agent/context.ts";
 import { type Amounts, type HintedOptions, scope } from "../replay/call.ts";
 import { refusal } from "../replay/failures.ts";
 import { pack, unpack } from "../replay/values.ts";
+import { isIncompleteCall } from "../turns/refusals.ts";
 import type { Meter, RequestOptions, Tokens } from "./costs.ts";
 
 /** `check` throws if the response must not be used. It runs after the response has been charged. */
@@ -31,7 +32,13 @@ export async function runRequest<T>(
   // After a chat turn has returned, the error would discard the reply that it has kept.
   if (!scope.getStore()?.run.hasReplied) ctx.signal.throwIfAborted();
   const isNested = scope.getStore()?.step !== undefined;
+  let incomplete: unknown;
   const work = async (step: { signal: AbortSignal }): Promise<unknown> => {
+    // The same limit would probably cut the response again, so only another attempt of the task pays for a new request.
+    if (incomplete !== undefined) {
+      meter.charge({ input: 0, output: 0 });
+      throw incomplete;
+    }
     const running = scope.getStore()?.step;
     const notes = isNested ? {} : (running?.call.entry.notes ?? {});
     const model = modelId.slice(0, 100);
@@ -44,6 +51,7 @@ export async function runRequest<T>(
       check?.();
       return pack(response);
     } catch (error) {
+      if (isIncompleteCall(error)) incomplete = error;
       throw meter.failure(error);
     }
   };

@@ -1,10 +1,11 @@
 // Recognizes whether a provider has refused a request because of its history. Providers say that only in their messages.
 
-import { describe, refusal, type TaskFailed } from "../replay/failures.ts";
+import { describe, refusal, TaskFailed } from "../replay/failures.ts";
 
 export type Cause = "too_long" | "form" | "unknown";
 
 const FILTERED = "ContentFilterError";
+const INCOMPLETE_CALL = "IncompleteToolCall";
 const STATUSES = [400, 404, 413, 422];
 const anyOf = (...patterns: RegExp[]): RegExp => new RegExp(patterns.map(({ source }) => source).join("|"), "i");
 
@@ -29,6 +30,15 @@ export function filtered(): TaskFailed {
 
 export function isFiltered(error: unknown): boolean {
   return describe(error).name === FILTERED;
+}
+
+/** Returns the error of a response whose tool calls may be cut off. The provider has accepted its prompt. */
+export function incompleteCall(message: string, options: { retryable: boolean }): TaskFailed {
+  return Object.assign(new TaskFailed("model_error", message, options), { name: INCOMPLETE_CALL });
+}
+
+export function isIncompleteCall(error: unknown): boolean {
+  return describe(error).name === INCOMPLETE_CALL;
 }
 
 /** Returns nothing if no other history can help, or if the request must not be sent again. */

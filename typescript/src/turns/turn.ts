@@ -23,7 +23,7 @@ import {
   type Reduction,
 } from "./records.ts";
 import { described } from "./reductions.ts";
-import { causeOf, isFiltered } from "./refusals.ts";
+import { causeOf, isFiltered, isIncompleteCall } from "./refusals.ts";
 
 /** Runs the framework with the history's items and the prompt's items. It returns the result of `newPart`, as items. */
 export type Respond = (draft: Draft, history: unknown[], prompt: unknown[]) => Promise<NewPart>;
@@ -212,7 +212,7 @@ function reasonOf({ ctx, draft, history }: Turn, error: unknown): Ended {
   if (code === "budget_exhausted") return "budget_exhausted";
   if (isFiltered(error)) return "refused";
   if (draft.shownParts().length + draft.streamed.length > 0) return "failed";
-  if (code === "model_error") return retryable ? "failed" : "refused";
+  if (code === "model_error") return retryable || isIncompleteCall(error) ? "failed" : "refused";
   // A guardrail or an unsupported file fails the turn without a request. Remembering that prompt would fail later turns too.
   return history.hasUncheckedFiles || draft.sent === undefined ? "refused" : "failed";
 }

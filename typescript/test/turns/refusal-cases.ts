@@ -41,6 +41,15 @@ export const REFUSAL_CASES: Record<string, (chat: Conversation) => Promise<void>
     assert.equal(await chat.spent(), chat.requests.length * BILLED);
     assert.deepEqual(await chat.say("Look", { calls: ["lookup"] }, DONE), ["lookup output-available", "Done."]);
   },
+  async "12: a framework's reply with an incomplete call fails, and its prompt is remembered"(chat) {
+    if (chat.type.endsWith("-loop")) return;
+    for (const finishReason of ["length", "a_new_reason"]) {
+      await chat.say(finishReason, { calls: ["lookup"], finishReason });
+      assert.equal(chat.ending, "failed", finishReason);
+    }
+    assert.equal(chat.requests.length, 2);
+    assert.match(String(await chat.memory()), /user: length.*user: a_new_reason/s);
+  },
   async "6: a refusal after a few words is shown, but forgotten"(chat) {
     await chat.say("Hello", DONE);
     assert.deepEqual([await chat.say("Forbidden", REFUSED), chat.ending], [["Well, first"], "refused"]);

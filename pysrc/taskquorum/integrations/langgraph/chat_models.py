@@ -6,7 +6,9 @@ import asyncio
 import contextlib
 import dataclasses
 import functools
-from collections.abc import Iterator
+import json
+import re
+from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
 from typing import Any, Final, Unpack, cast
 
@@ -33,6 +35,7 @@ from taskquorum.integrations.models import (
     without_retries,
 )
 from taskquorum.integrations.models.estimates import chosen_limit
+from taskquorum.integrations.models.requests import current_meter
 from taskquorum.integrations.models.speech import current_speech
 
 _CALLS: Final = "_taskquorum_calls"
@@ -225,6 +228,7 @@ class _Tokens(BaseCallbackHandler):
     def __init__(self, live: LiveCall) -> None:
         self._live = live
         self._has_emitted = False
+        self._chunks: list[BaseMessage] = []
 
     def added_to(self, config: RunnableConfig | None) -> RunnableConfig:
         return merge_configs(ensure_config(config), {"callbacks": [self]})
@@ -232,6 +236,7 @@ class _Tokens(BaseCallbackHandler):
     def on_llm_new_token(self, token: Any, *, chunk: Any = None, **_: Any) -> None:
         if (message := getattr(chunk, "message", None)) is not None:
             self._live.emit_reasoning(reasoning_of, message)
+            self._chunks.append(message)
         if text := str(token if chunk is None else chunk.text):
             self._has_emitted = True
             self._live.emit(text)
@@ -240,17 +245,46 @@ class _Tokens(BaseCallbackHandler):
     def finish(self, message: AIMessage) -> ModelResult:
         if not self._has_emitted:
             self._live.emit(str(message.text))
-        _check_ending(message)
+        _check_ending(message, self._chunks)
         return _result(message)
 
 
-def _check_ending(message: AIMessage) -> None:
+def _check_ending(message: AIMessage, chunks: Sequence[BaseMessage]) -> None:
     """LangChain completes the JSON of a streamed call that was cut off, so the order 1234 could become the order 12."""
     metadata = message.response_metadata
     stop_reasons = [metadata.get(name) for name in ("finish_reason", "stop_reason", "stopReason", "done_reason")]
     stop_reasons.append((metadata.get("incomplete_details") or {}).get("reason"))
+    stop_reasons = [_without_repeats(str(reason)) for reason in stop_reasons if reason]
     has_calls = bool(message.tool_calls)
     check_ending(stop_reasons, has_calls=has_calls, is_reply=current_speech.get() is not None, error_class=ValueError)
+    meter = current_meter.get()
+    assert meter is not None
+    if meter.rejection is None and _has_cut_call(chunks):
+        meter.rejection = ValueError("a tool call's arguments are incomplete JSON, so no call has run. Ask the model again.")
+
+
+def _without_repeats(stop_reason: str) -> str:
+    """LangChain concatenates the metadata of chunks, so a reason that arrives twice becomes "tool_callstool_calls"."""
+    repeated = re.fullmatch(r"(.+?)\1+", stop_reason)
+    return repeated[1] if repeated else stop_reason
+
+
+def _has_cut_call(chunks: Sequence[BaseMessage]) -> bool:
+    """Returns whether LangChain has accepted a streamed call whose arguments are not whole JSON."""
+    call_chunks = [chunk for chunk in chunks if isinstance(chunk, AIMessageChunk) and chunk.tool_call_chunks]
+    if not call_chunks:
+        return False
+    joined = add_ai_message_chunks(*call_chunks)
+    accepted_ids = {call["id"] for call in joined.tool_calls}
+    return any(call["id"] in accepted_ids and not _is_json(call["args"] or "{}") for call in joined.tool_call_chunks)
+
+
+def _is_json(text: str) -> bool:
+    try:
+        json.loads(text, strict=False)  # Models write line breaks inside strings, and LangChain accepts them.
+    except ValueError:
+        return False
+    return True
 
 
 def _raise_lost_cancellation() -> None:
@@ -283,7 +317,7 @@ class _Chunks:
 
     def result(self) -> ModelResult:
         message = _joined(self._chunks)
-        _check_ending(message)
+        _check_ending(message, self._chunks)
         result = _result(message)
         return dataclasses.replace(result, usage=None) if self._is_cut else result
 

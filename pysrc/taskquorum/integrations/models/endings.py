@@ -30,7 +30,7 @@ _STATUSES: Final = (
     (re.compile(r"overloaded"), 529),
     (re.compile(r"server_error|api_error"), 500),
     (re.compile(r"request_too_large"), 413),
-    (re.compile(r"context_length|invalid_|image_|_policy"), 400),
+    (re.compile(r"content_filter|context_length|invalid_|image_|_policy"), 400),
 )
 
 

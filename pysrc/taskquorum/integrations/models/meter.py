@@ -20,10 +20,12 @@ from taskquorum.integrations.models.endpoints import count
 from taskquorum.integrations.models.estimates import OUTPUT_TOKENS_MAX, Input
 from taskquorum.integrations.models.exchanges import RECEIVED_BYTES_PER_TOKEN, Exchange
 from taskquorum.integrations.models.http_hook import Handling, Outgoing, follow, with_body
+from taskquorum.integrations.models.openings import error_event
 from taskquorum.integrations.models.prices import Price, amounts_of
 from taskquorum.integrations.models.records import ModelRequest, ModelResult, Usage
 from taskquorum.integrations.models.refusals import Objection
 from taskquorum.integrations.models.server_events import parsed
+from taskquorum.integrations.models.tapes import json_bytes
 
 LIMIT_MIN: Final = 16
 """The smallest limit on output that all providers accept."""
@@ -161,6 +163,9 @@ class Meter:
             outgoing = http_request if changed is exchange.body else with_body(http_request, changed)
             response = yield Outgoing(outgoing, is_whole, held_api)
             self._is_in_transit = False
+            billed_failure = _billed_failure(exchange, response)
+            if billed_failure is not None:
+                self._sent.append(sent._replace(exchange=billed_failure, limit=limit))
             status = response.status_code
             text = response.text if response.is_client_error else ""
             if self.adds_usage and not is_signed and body is exchange.body and refusals.is_about_usage(status, text):
@@ -181,7 +186,8 @@ class Meter:
             # generated.
             elif objection is Objection.REACHED:
                 self._reached = limit
-                self._sent.append(sent._replace(limit=limit))
+                if billed_failure is None:
+                    self._sent.append(sent._replace(limit=limit))
                 return response, limit
             elif not (paths := paths[1:]):
                 reason = f"the provider of {request.model!r} refuses a limit on output, and the budget needs one"
@@ -373,6 +379,16 @@ class Meter:
         # billed.
         self.estimate.has_grown = not self._was_cut
         self._was_cut = self._was_cut or not is_share
+
+
+def _billed_failure(exchange: Exchange, response: Any) -> Exchange | None:
+    """Returns the exchange of a stream that has failed before its first output, if it has reported a usage all the same."""
+    if (event := error_event(response)) is None:
+        return None
+    failed = Exchange(exchange.api, exchange.url, exchange.body)  # The request's own exchange may still be sent again.
+    failed.feed(json_bytes(event))
+    failed.end()
+    return None if failed.reading() is None else failed
 
 
 def warn_unbounded(ctx: Context, reason: str) -> None:

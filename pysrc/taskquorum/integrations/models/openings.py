@@ -17,6 +17,7 @@ from taskquorum.integrations.models.endpoints import Json
 from taskquorum.integrations.models.server_events import ServerEvents
 from taskquorum.integrations.models.tapes import json_bytes
 
+_ERROR_EVENT: Final = "taskquorum_error_event"
 _BODY_HEADERS: Final = ("content-type", "content-length", "content-encoding", "transfer-encoding")
 
 
@@ -68,17 +69,25 @@ def original_body(response: Any) -> Any:
     return body.original if isinstance(body, _AsyncBody) else body
 
 
+def error_event(response: Any) -> Json | None:
+    """Returns the stream event from which an error response was made, or None for any other response."""
+    event: Json | None = response.extensions.get(_ERROR_EVENT)
+    return event
+
+
 class _Opening:
     """The events of a stream up to its first output or error."""
 
     def __init__(self, api: Api) -> None:
         self._api = api
         self._events = ServerEvents()
+        self._last_event: Json = {}
         self.error: Json | None = None
 
     def feed(self, data: bytes) -> bool:
         """Returns whether the opening has ended."""
         for event in self._events.feed(data):
+            self._last_event = event
             self.error = _error_in(event)
             if self.error or not self._api.is_opening(event):
                 return True
@@ -93,11 +102,14 @@ class _Opening:
             headers=[*headers, ("content-type", "application/json")],
             content=json_bytes({"type": "error", "error": self.error}),
             request=response.request,
+            extensions={_ERROR_EVENT: self._last_event},
         )
 
 
 def _error_in(event: Json) -> Json | None:
     match event:
+        case {"error": {"failed_generation": str()}}:  # This error of Groq contains output, and another try may succeed.
+            return None
         case {"error": dict(error)}:
             return error
         case {"error": str(message)} if message:
