@@ -30,7 +30,7 @@ from pydantic import BaseModel
 
 from taskquorum import TaskFailed, current
 from taskquorum.integrations import anthropic, langchain, openai, openai_agents
-from taskquorum.integrations.chat.files import url_of_content
+from taskquorum.integrations.chat.files import Files, url_of_content
 from taskquorum.testing import MemorySession, TaskEnvironment
 from tests.integrations.wire_formats import Reply
 from tests.support.waiting import eventually
@@ -129,13 +129,43 @@ def test_a_text_file_reaches_the_model_however_it_was_saved(chat, encoding):
     assert r"text/csv:\nGröße;5 €" in chat.sent
 
 
-def test_a_declared_charset_is_used_and_no_other_is_guessed(chat):
+@pytest.mark.parametrize(
+    ("text", "encoding", "charset"),
+    [
+        ("Иван", "cp1251", "windows-1251"),
+        ("Größe", "latin-1", "latin-1"),
+        ("Größe", "utf-8-sig", "utf-8-sig"),
+        ("Größe", "utf-8", "us-ascii"),
+        ("東京", "cp932", "cp932"),
+    ],
+)
+def test_a_declared_charset_is_used(chat, text, encoding, charset):
     use_loop(chat, "chat")
-    url = url_of_content("Иван;Москва".encode("cp1251"), "text/csv")
-    chat.say({"type": "file", "mediaType": "text/csv", "url": url})
-    assert chat.ended == "refused" and "save the file as UTF-8" in str(chat.environment.warnings)
-    chat.say({"type": "file", "mediaType": "text/csv; charset=windows-1251", "url": url})
-    assert r"text/csv:\nИван;Москва" in chat.sent
+    url = url_of_content(text.encode(encoding), "text/csv")
+    chat.say({"type": "file", "mediaType": f"text/csv; charset={charset}", "url": url})
+    assert rf"text/csv:\n{text}" in chat.sent
+
+
+@pytest.mark.parametrize(("encoding", "expected"), [("cp1252", "M\ufffdller"), ("utf-32", "save the file as UTF-8")])
+def test_a_stored_file_that_is_not_utf8_does_not_end_the_chat(chat, encoding, expected):
+    use_loop(chat, "chat")
+    part = {"type": "file", "mediaType": "text/csv", "url": url_of_content("Müller".encode(encoding), "text/csv")}
+    chat.session.items.append({"chat": 1, "messages": [{"id": "0", "role": "user", "parts": [part]}]})
+    assert chat.say("Next") == chat.say(part) == ["Done."]
+    assert chat.sent.count(expected) == 2
+
+
+def test_a_file_that_an_earlier_submit_chat_has_stored_is_read_as_before(chat):
+    use_loop(chat, "chat")
+    turn = chat.turn
+
+    async def turn_with_stored_file(ctx, data):
+        part = await Files(ctx).store({"type": "file", "mediaType": "text/csv", "data": "Müller;5 €".encode("cp1252")})
+        return await turn(ctx, {"message": data["message"] | {"parts": [part]}})
+
+    chat.turn = turn_with_stored_file
+    assert chat.say("Replaced") == ["Done."]
+    assert r"text/csv:\nMüller;5 €" in chat.sent
 
 
 @pytest.mark.parametrize(("wrap", "advice"), [(True, "turn.reject"), (False, "durable()")])

@@ -29,6 +29,17 @@ async def test_files_over_the_limit_are_refused_without_being_decoded(peak_bytes
     assert peak_bytes() < 15 << 20
 
 
+@pytest.mark.parametrize(
+    ("encoding", "charset"), [("cp1252", "utf-8"), ("cp1252", "us-ascii"), ("utf-32", "utf-32"), ("utf-8", "zlib")]
+)
+async def test_a_new_text_file_that_cannot_be_read_is_refused(encoding, charset):
+    url = files.url_of_content("Müller".encode(encoding), f"text/csv;charset={charset}")
+    body = {"message": {"id": "1", "role": "user", "parts": [{"type": "file", "mediaType": "text/csv", "url": url}]}}
+    async with AsyncClient("http://127.0.0.1:1") as client:
+        with pytest.raises(ProblemError, match="save the file as UTF-8"):
+            await submit_chat(client, "chat", body, session="ann/1")
+
+
 def test_escapes_are_decoded_in_little_memory(peak_bytes):
     assert files.content_of_url("data:," + "%41" * 300_000) == b"A" * 300_000
     assert peak_bytes() < 15 << 20

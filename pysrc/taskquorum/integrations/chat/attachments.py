@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import codecs
+import contextlib
 import re
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from taskquorum.common.texts import decoded
+from taskquorum.common.texts import Errors, decoded
 from taskquorum.integrations.chat.records import Json
 
 PDF: Final = "application/pdf"
@@ -26,15 +28,33 @@ def charset_of(media_type: str) -> str | None:
     return None if found is None else found[1]
 
 
-def in_utf8(file: File) -> File:
+def in_utf8(file: File, errors: Errors = "strict") -> File:
     """Returns a text file as UTF-8, and any other file unchanged. Raises ValueError if the text cannot be read."""
     bare_type = file.media_type.partition(";")[0]
     if not _is_text(bare_type):
         return file
     try:
-        return File(decoded(file.data, charset_of(file.media_type) or "utf-8").encode(), bare_type)
+        data = decoded(file.data, charset_of(file.media_type) or "utf-8", errors).encode()
     except ValueError as error:
         raise ValueError(f"an attached file of the type {bare_type} cannot be read: {error}") from None
+    # UTF-8 keeps its byte order mark, because the steps that Pydantic AI has recorded depend on the exact bytes.
+    return File(file.data if file.data == codecs.BOM_UTF8 + data else data, bare_type)
+
+
+def readable(file: File, *, is_from_submit_chat: bool) -> str | File:
+    """Like `in_utf8` for a file that is already stored, but returns a note for the model if nothing can be read.
+
+    An error would end a waiting turn, and every later turn that remembers the file.
+    """
+    with contextlib.suppress(ValueError):
+        return in_utf8(file)
+    if is_from_submit_chat:
+        # Only 0.8.0 has accepted such a file. It used this code page, and a replay must make the same requests.
+        file = File(file.data, f"{file.media_type};charset=windows-1252")
+    try:
+        return in_utf8(file, errors="replace")
+    except ValueError as error:
+        return f"(Note: {error}.)"
 
 
 def _is_text(media_type: str) -> bool:
@@ -53,5 +73,5 @@ def _sendable(part: str | File) -> str | File:
     if isinstance(part, str) or part.media_type.startswith("image/") or part.media_type == PDF:
         return part
     if _is_text(part.media_type):
-        return f"An attached file of the type {part.media_type}:\n{part.data.decode()}"
+        return f"An attached file of the type {part.media_type}:\n{part.data.decode('utf-8-sig')}"
     raise ValueError(f"a file of the type {part.media_type} cannot be sent to the model. Attach text, an image or a PDF")

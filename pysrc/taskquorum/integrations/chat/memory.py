@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, Literal, NamedTuple, Protocol, TypedDict
 
 from taskquorum.common.json_values import encode
-from taskquorum.integrations.chat.attachments import File, in_utf8
+from taskquorum.integrations.chat.attachments import File, readable
 from taskquorum.integrations.chat.files import content_of_url
 from taskquorum.integrations.chat.pieces import Piece
 from taskquorum.integrations.chat.records import Json, is_message, is_record, is_refused_reply, was_refused
@@ -232,7 +232,7 @@ def _content_of(part: Json) -> str | File:
     data = part["data"] if isinstance(part.get("data"), bytes) else content_of_url(part.get("url"))
     if data is None:
         return _NO_FILE
-    return in_utf8(File(data, part.get("mediaType") or "application/octet-stream"))
+    return readable(File(data, part.get("mediaType") or "application/octet-stream"), is_from_submit_chat="data" in part)
 
 
 def call_of(part: Json) -> Call:
