@@ -14,7 +14,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from taskquorum import AsyncClient, Task
+from taskquorum import Agent, AsyncClient, Task
+from taskquorum.agent.replay.waits import KEEP_FROM_ENTRIES
 from tests.support.process import spawned
 from tests.support.replaying import assert_failed, assert_warned, result_of
 from tests.support.waiting import until
@@ -269,8 +270,44 @@ def test_a_cancel_ends_the_program(site, tmp_path):
     until(lambda: has_ended(program), "the program's end")
 
 
+def own_pid(ctx, data):
+    return os.getpid()
+
+
+async def sees_process(ctx, pid):
+    if not pid:
+        for number in range(KEEP_FROM_ENTRIES):  # With this many steps, the function stays in memory while it waits.
+            await ctx.step("count", abs, number)
+        pid = await ctx.wait_for_signal("pid")
+    return psutil.pid_exists(pid)
+
+
+@pytest.fixture
+def mixed_agent(site):
+    """Serves an isolated function and one that is not isolated on one device with two shares."""
+    agent = Agent(site.cluster.url, slots=2, resources={"chip": 2, "chip/device": 2})
+    agent.add(site.prefix + "own_pid", own_pid, isolation="process")
+    agent.add(site.prefix + "sees_process", sees_process)
+    site.serve(reads_program)  # Otherwise `site` would start an agent for the first function that is submitted.
+    site.cluster.start_agent(agent)
+    yield
+    site.cluster.stop_agent(agent)
+
+
+def test_an_idle_process_gives_up_its_device_for_a_task_that_is_not_isolated(site, mixed_agent):
+    pid = result_of(site.run(own_pid, resources={"chip": 1}))
+    assert [result_of(site.run(sees_process, pid, resources={"chip": share})) for share in (1, 1, 2)] == [True, True, False]
+
+
+def test_an_idle_process_gives_up_its_device_for_a_task_that_resumes(site, mixed_agent):
+    task = site.submit(sees_process, resources={"chip": 2})
+    site.reach(task, "input_required")
+    site.client.signal("pid", result_of(site.run(own_pid, resources={"chip": 2})), task_id=task)
+    assert result_of(site.finish(task)) is False
+
+
 SLOW_IMPORT = """
-import os, pathlib, time
+import os, pathlib, time, taskquorum
 
 here = pathlib.Path(__file__).parent
 if os.getpid() != {agent}:
@@ -288,7 +325,20 @@ def job(ctx, data):
         print(data, file=runs)
     if data == "slow":
         time.sleep(60)
+    if data == "books":
+        book(ctx)
     return os.getpid()
+
+def book(ctx):
+    try:
+        ctx.step("book", abs, 1)
+        if ctx.attempt == 1:
+            (here / "imported").unlink()
+            os._exit(1)
+        ctx.sleep(60)
+    except taskquorum.Cancelled:
+        ctx.step("undo", lambda: (here / "undone").touch())
+        raise
 """
 
 
@@ -358,16 +408,27 @@ def test_a_failed_import_is_tried_again_for_the_next_attempt(site, tmp_path, slo
     assert site.run(slow_job, "repaired", retry=1).succeeded
 
 
-def test_a_cancel_during_the_import_is_not_lost(site, tmp_path, slow_job, caplog):
-    caplog.set_level(logging.INFO, "taskquorum.agent")
+def test_a_cancel_does_not_wait_for_the_import(site, tmp_path, slow_job):
     task = site.submit(slow_job, "cancelled")
     importer = started_program(tmp_path / "importers")
+    site.client.cancel(task, grace_ms=600_000)
+    assert site.finish(task).status == "cancelled"
+    (tmp_path / "imported").touch()
+    assert result_of(site.run(slow_job, "next")) == importer
+    assert (tmp_path / "runs").read_text() == "next\n"
+
+
+def test_a_task_with_steps_cleans_up_after_a_cancel_during_the_import(site, tmp_path, slow_job, caplog):
+    caplog.set_level(logging.INFO, "taskquorum.agent")
+    (tmp_path / "imported").touch()
+    task = site.submit(slow_job, "books")
+    started_program(tmp_path / "importers")
+    until(lambda: len((tmp_path / "importers").read_text().split()) == 2, "the second attempt's import")
     site.client.cancel(task)
     until(lambda: any("cancellation requested" in line for line in caplog.messages), "the agent's notice")
-    assert not has_ended(importer)
     (tmp_path / "imported").touch()
     assert site.finish(task).status == "cancelled"
-    assert not (tmp_path / "runs").exists()
+    assert (tmp_path / "undone").exists()
 
 
 def test_a_process_that_dies_while_importing_fails_one_attempt(site, tmp_path, slow_job):

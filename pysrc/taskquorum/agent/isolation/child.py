@@ -193,12 +193,10 @@ class _Child:
         machine_version: int,
         announced: list[int],
         is_over_budget: bool,
-        is_cancelled: bool,
     ) -> None:
         from taskquorum.agent.attempt.outbox import OutboxItem
         from taskquorum.agent.context import Context
         from taskquorum.agent.runner.executor import Executor, TaskType
-        from taskquorum.agent.runner.outcome import Stop
         from taskquorum.agent.runner.running_attempt import Attempt
 
         self._requests.has_free_slot = lambda: has_free_slot
@@ -224,8 +222,6 @@ class _Child:
             self.announce(last_number)
         if is_over_budget:
             self.note_over_budget()
-        if is_cancelled:
-            self.stop(Stop.CANCEL.value)
 
     async def _never(self, attempt: Attempt, untimed: object) -> Ended:
         raise AssertionError(

@@ -4,11 +4,11 @@ With isolation, a crash in C code, running out of memory or holding the GIL affe
 child runs one attempt at a time and is reused for the next. The two sides exchange length-prefixed frames over a socket. The
 agent sends pickles, and the child sends a line of JSON followed by the bytes of a value.
 
-A child gets an attempt only after it has imported the function, and `run_ms` counts from then. If the attempt is lost before, the
+A child gets an attempt only after it has imported the function, and `run_ms` counts from then. If the attempt ends before, the
 import goes on for the next one.
 
 A process keeps a device's memory until it exits. An idle child therefore still counts as holding the share of its attempts, and
-is ended before another attempt starts that needs the room.
+is ended before another attempt starts that needs the room, even one that is not isolated.
 
 CUDA reads `CUDA_VISIBLE_DEVICES` only once. If the agent sets that variable, a child therefore has one value for its whole life,
 and is reused only for attempts with the same devices.
@@ -44,14 +44,14 @@ from taskquorum.agent.attempt.output import OutputSender
 from taskquorum.agent.config import AgentConfig
 from taskquorum.agent.devices import CUDA_VARIABLE, CudaDevices, Shares, shares_of
 from taskquorum.agent.runner.executor import TaskType, Untimed
-from taskquorum.agent.runner.outcome import Ended, Stop, failure, timed_out
+from taskquorum.agent.runner.outcome import Ended, Stop, ended_by, failure, timed_out
 from taskquorum.agent.runner.running_attempt import Attempt
 from taskquorum.agent.runtime.callers import run_in_thread
 from taskquorum.agent.runtime.callers import spawn as spawn_task
 from taskquorum.client.cluster_pin import ClusterPin
 from taskquorum.common import greenlets
 from taskquorum.common.blob import MEMBER_BYTES
-from taskquorum.common.lease import Lease
+from taskquorum.common.lease import Key, Lease
 from taskquorum.common.output import Event
 from taskquorum.common.process import watchdog_command
 
@@ -91,6 +91,8 @@ class Processes:
         self._cuda = CudaDevices(config.resources) if config.set_cuda_visible_devices else None
         self._children: set[ChildProcess] = set()
         self._idle: list[ChildProcess] = []
+        self._unisolated: dict[Key, Shares] = {}
+        """The shares of the attempts that run in the agent's own process."""
         self._is_grace_over = False
         self._freeing_devices = asyncio.Lock()
 
@@ -135,6 +137,17 @@ class Processes:
             self._idle.remove(chosen)
         return chosen
 
+    def reserve(self, key: Key, assignment: Mapping[str, Any]) -> bool:
+        """Counts the shares of an attempt that is not isolated. Returns False if it must first wait for `make_room`."""
+        shares = self._unisolated[key] = shares_of(assignment, self._config.resources)
+        return not self._freeing_devices.locked() and self._find_holder(shares) is None
+
+    async def make_room(self, key: Key) -> None:
+        await self._free_devices(self._unisolated[key])
+
+    def release(self, key: Key) -> None:
+        self._unisolated.pop(key, None)
+
     async def _free_devices(self, shares: Shares) -> None:
         """Ends idle children, the longest idle first, until none of these devices is held by more than fit on it."""
         async with self._freeing_devices:  # Another attempt must not start while a child that it relies on is still exiting.
@@ -145,7 +158,8 @@ class Processes:
                     await self._end(holder)
 
     def _find_holder(self, shares: Shares) -> ChildProcess | None:
-        overfull = [device for device in shares if sum(child.shares.get(device, 0) for child in self._children) > 1]
+        held = [*(child.shares for child in self._children), *self._unisolated.values()]
+        overfull = [device for device in shares if sum(one.get(device, 0) for one in held) > 1]
         return next((child for child in self._idle if not child.shares.keys().isdisjoint(overfull)), None)
 
     async def _end_surplus(self) -> None:
@@ -363,14 +377,15 @@ class ChildProcess:
     async def _wait_for_import(self, attempt: Attempt, function: bytes) -> Ended | None:
         """Waits until the child has imported the function. Returns None if the attempt can start, and otherwise its failure.
 
-        A lost lease ends the wait, as does a timeout in a cluster of 0.8.0. A cancellation does not, because the function may
-        have to clean up.
+        A lost lease ends the wait, as does a timeout in a cluster of 0.8.0. So does a cancellation, unless the task has recorded
+        steps, which the function may have to undo.
         """
         given_up: asyncio.Future[Ended | None] = self._loop.create_future()
 
         def interrupt(stop: Stop | None) -> None:
-            if stop in (Stop.TIMEOUT, Stop.LOST) and not given_up.done():
-                given_up.set_result(None)
+            may_clean_up = stop is Stop.CANCEL and attempt.assignment.get("has_steps")
+            if stop is not None and not may_clean_up and not given_up.done():
+                given_up.set_result(ended_by(asyncio.CancelledError(), stop) if stop is Stop.CANCEL else timed_out())
 
         attempt.interrupt = interrupt
         current = self.importing or Import(function, spawn_task(self._loop, self._import(function)), time.monotonic())
@@ -378,7 +393,7 @@ class ChildProcess:
         left_s = current.started_at + IMPORT_S_MAX - time.monotonic()
         await asyncio.wait([current.failure, given_up], timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
         if given_up.done():
-            return timed_out()
+            return given_up.result()
         if current.failure.done():
             return current.failure.result()
         self._was_stopped = True
@@ -395,6 +410,8 @@ class ChildProcess:
         self._lease.follow(attempt.key, lambda until: UNTIL.pack_into(clock, 0, until))
         assignment = {name: value for name, value in attempt.assignment.items() if name != "confirm_start"}
         assignment["times_out_at"] = state.times_out_at
+        if is_cancelled:
+            assignment["cancel_requested"] = True
         self._send("use_cluster", cluster_id=pin.cluster_id)
         self._send(
             "run",
@@ -405,7 +422,6 @@ class ChildProcess:
             machine_version=state.requests.machine_version,
             announced=announced,
             is_over_budget=state.is_over_budget,
-            is_cancelled=is_cancelled,
         )
         self._was_stopped = is_cancelled
 

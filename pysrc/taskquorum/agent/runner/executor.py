@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from dataclasses import dataclass, field
 from types import MethodType
-from typing import Any
+from typing import Any, Protocol
 
 from taskquorum.agent.attempt.release import release_frames
 from taskquorum.agent.context import Context
@@ -70,6 +70,14 @@ RunIsolated = Callable[[Attempt, Untimed], Coroutine[Any, Any, Ended]]
 """A function that runs an attempt in a child process (see isolation/parent.py)."""
 
 
+class DeviceRoom(Protocol):
+    """Takes devices away from idle child processes for the attempts that are not isolated (see isolation/parent.py)."""
+
+    def reserve(self, key: Key, assignment: Mapping[str, Any]) -> bool: ...
+    async def make_room(self, key: Key) -> None: ...
+    def release(self, key: Key) -> None: ...
+
+
 class Executor:
     """Starts, interrupts and finishes the attempts of one agent."""
 
@@ -81,11 +89,13 @@ class Executor:
         on_end: Callable[[Attempt, Ended], None],
         *,
         keeps_functions: bool = True,
+        device_room: DeviceRoom | None = None,
     ) -> None:
         self._types = {name: (kind.function, kind.is_async, kind.isolated) for name, kind in types.items()}
         self._retries = {name: kind.defaults.retry for name, kind in types.items()}
         self._link = link
         self._run_isolated = run_isolated
+        self._device_room = device_room
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
         self._keeps_functions = keeps_functions
@@ -95,6 +105,19 @@ class Executor:
         self.working: set[Key] = set()
         """The attempts whose functions are still running, including abandoned attempts."""
 
+    def take_kept(self, key: Key, assignment: Mapping[str, Any]) -> FunctionRun | None:
+        """Returns the task's function if it was kept in memory and can continue at once. Otherwise the attempt replays it."""
+        if not self._reserve_devices(key, assignment):
+            self.kept.evict(key[0])
+        return self.kept.take(assignment)
+
+    def _reserve_devices(self, key: Key, assignment: Mapping[str, Any]) -> bool:
+        """Returns False if the attempt is not isolated, and an idle child process has to give up its devices first."""
+        if self._device_room is None or not assignment.get("devices"):
+            return True
+        _, _, isolated = self._types.get(assignment["task_type"], (None, False, False))
+        return isolated or self._device_room.reserve(key, assignment)
+
     def start(self, attempt: Attempt) -> None:
         """Starts the task function for an attempt."""
         assignment = attempt.assignment
@@ -103,8 +126,9 @@ class Executor:
         self.working.add(attempt.key)
         self._limit_time(attempt)
         large = _links(inputs) if inputs else None
-        if large or confirms_start or "has_blobs" in assignment:
-            self._spawn(attempt, self._prepare(attempt, large or {}))
+        has_devices = self._reserve_devices(attempt.key, assignment)
+        if large or confirms_start or "has_blobs" in assignment or not has_devices:
+            self._spawn(attempt, self._prepare(attempt, large or {}, has_devices))
         else:
             self._begin(attempt)
 
@@ -195,11 +219,12 @@ class Executor:
 
     # ---- how functions are called ---------------------------------------------------------------
 
-    async def _prepare(self, attempt: Attempt, large: Mapping[str, str]) -> None:
+    async def _prepare(self, attempt: Attempt, large: Mapping[str, str], has_devices: bool) -> None:
         """Does the work that must precede the task function, and then starts the function.
 
         It fetches large inputs, which arrive as links, and loads values that were offloaded to blobs. If an earlier attempt
-        finished without a result, it first waits until the cluster has recorded the start of this one.
+        finished without a result, it first waits until the cluster has recorded the start of this one. It also waits for idle
+        child processes to give up the attempt's devices.
         """
         try:
             if attempt.assignment.get("confirm_start") and (recorded := attempt.entry.follow_start(self._loop)) is not None:
@@ -210,6 +235,8 @@ class Executor:
                 attempt.context.inputs = {**attempt.context.inputs, **dict(zip(large, found, strict=True))}
             if large or "has_blobs" in attempt.assignment:
                 await self._load_values(attempt)
+            if not has_devices and self._device_room is not None:
+                await self._device_room.make_room(attempt.key)
             if attempt.stop is not None:
                 raise asyncio.CancelledError
         except BaseException as error:  # noqa: BLE001 — as for a function: this attempt fails, and no other.
@@ -329,6 +356,8 @@ class Executor:
             self._spawn(attempt, self._offload_result(attempt, ended, ended.result))
             return
         self.working.discard(attempt.key)
+        if self._device_room is not None:
+            self._device_room.release(attempt.key)
         if self._all_stopped is not None and not self.working:
             self._all_stopped.set()
         attempt.ended = True

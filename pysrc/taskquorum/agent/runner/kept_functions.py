@@ -54,14 +54,14 @@ class KeptFunctions:
 
     def add(self, run: FunctionRun) -> None:
         task_id = run.attempt.key[0]
-        self._evict(task_id)
+        self.evict(task_id)
         state = run.attempt.context._state
         replay = state.ensure_replay()
         run.data_bytes = run.data_bytes or _json_bytes([state.assignment, run.attempt.context.inputs])
         run.bytes = FUNCTION_BYTES + COPIES * (run.data_bytes + replay.history.bytes + replay.loaded_bytes)
         self._bytes += run.bytes
         while self._runs and (self._bytes > KEPT_BYTES_MAX or len(self._runs) >= max(KEPT_MIN, self.slots)):
-            self._evict(next(iter(self._runs)))
+            self.evict(next(iter(self._runs)))
         entries = len(replay.history.entries)
         self._runs[task_id] = run
         run.timer = self._loop.call_later(min(KEEP_S, HOLDING_S + HOLDING_S_PER_ENTRY * entries), self._review, run)
@@ -74,9 +74,9 @@ class KeptFunctions:
         state = run.attempt.context._state
         task_id = run.attempt.key[0]
         if state.root is None or any(branch.is_in_block for branch in state.branches.live):
-            self._evict(task_id)
+            self.evict(task_id)
         else:
-            run.timer = self._loop.call_later(KEEP_S, self._evict, task_id)
+            run.timer = self._loop.call_later(KEEP_S, self.evict, task_id)
 
     def take(self, assignment: Mapping[str, Any]) -> FunctionRun | None:
         """Removes and returns the task's function if it was kept in memory and can continue in the newly assigned attempt."""
@@ -85,7 +85,7 @@ class KeptFunctions:
             return None
         is_next = assignment.get("attempt") == run.attempt.context.attempt + 1 and not assignment.get("confirm_start")
         if not is_next or not run.attempt.context._state.is_kept or run.attempt.context._state.hold.lost_reason:
-            self._evict(assignment["task_id"])
+            self.evict(assignment["task_id"])
             return None
         return self._remove(assignment["task_id"])
 
@@ -93,10 +93,10 @@ class KeptFunctions:
         """Evicts all kept functions, and returns the asyncio tasks that are now unwinding."""
         tasks = [run.task for run in self._runs.values() if run.task is not None]
         for task_id in list(self._runs):
-            self._evict(task_id)
+            self.evict(task_id)
         return tasks
 
-    def _evict(self, task_id: str) -> None:
+    def evict(self, task_id: str) -> None:
         if (run := self._remove(task_id)) is not None:
             run.attempt.context._state.evict()
 

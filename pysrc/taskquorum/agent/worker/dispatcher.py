@@ -92,7 +92,7 @@ class Dispatcher:
         self._outbox = Outbox(self._lease)
         self._bidding = Bidding(bidders, self._wake)
         self._processes = Processes(config, types, self._lease, self._output, link.pin)
-        self._executor = Executor(types, self._link, self._processes.run, self._on_end)
+        self._executor = Executor(types, self._link, self._processes.run, self._on_end, device_room=self._processes)
         self._executor.kept.slots = int(config.slots)
         self._stops = StopConfirmations(link, config.id, self._executor.working)
         self._attempts: dict[Key, Attempt] = {}
@@ -278,7 +278,7 @@ class Dispatcher:
     def _start(self, key: Key, assignment: Mapping[str, Any], predecessors: tuple[OutboxItem, ...] = ()) -> None:
         self._retirement.note_start()
         wake = MethodType(self._on_progress, key)  # This binds the key like `functools.partial`, in less time.
-        kept = self._executor.kept.take(assignment)
+        kept = self._executor.take_kept(key, assignment)
         if kept is None:
             given = assignment.get("inputs")
             config = self._config
