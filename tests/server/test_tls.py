@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from taskquorum.client.ca_file import CaFile
 from taskquorum.common.tls import Certificate, Ends, trusting
 from taskquorum.errors import ConfigError
 from taskquorum_server import _native
@@ -102,10 +103,16 @@ def test_certificates_saved_on_windows_are_read_or_their_encoding_is_named(tmp_p
         files = {"ca": str(ca), "certificate": str(cert), "key": str(key)}
         _native.Node(json.dumps({"node_id": "a", "data_dir": str(tmp_path / "data"), "tls": files}).encode())
         return
-    with pytest.raises(ConfigError, match=r"--tls-cert: .*a\.pem has no line .* save it as UTF-8"):
+    with pytest.raises(ConfigError, match=r"--tls-cert: .*a\.pem is saved as UTF-16.* Save the file as UTF-8"):
         Certificate(cert, key)
-    with pytest.raises(ConfigError, match=r"--tls-ca: .*ca\.pem has no line .* save it as UTF-8"):
+    with pytest.raises(ConfigError, match=r"--tls-ca: .*ca\.pem is saved as UTF-16.* Save the file as UTF-8"):
         Ends({"authority": ca})
+
+
+def test_a_ca_file_that_is_not_pem_is_refused_with_a_sentence(tmp_path: Path) -> None:
+    (tmp_path / "ca.pem").write_text("not a certificate")
+    with pytest.raises(ssl.SSLError, match=r"^cannot load CA certificates from .* the CA's certificate$"):
+        CaFile(str(tmp_path / "ca.pem"))
 
 
 def test_an_empty_ca_file_does_not_fall_back_to_the_system_cas(tmp_path: Path) -> None:

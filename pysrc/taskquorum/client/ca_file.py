@@ -21,10 +21,13 @@ class CaFile:
             self._context = authorities(path)
         except OSError as error:
             reason = error.strerror or str(error)
-            raise type(error)(
+            message = (
                 f"cannot load CA certificates from {path!r}: {reason}. Set --ca, ca= or TASKQUORUM_CA to a PEM file with "
                 "the CA's certificate"
-            ) from error
+            )
+            failure = type(error)(message)
+            failure.strerror = message  # Without it, an `ssl.SSLError` prints as the tuple of its arguments.
+            raise failure from error
 
     def context(self) -> ssl.SSLContext:
         """Returns the context for the file's current content. While the file is missing or invalid, the last one stays in use."""

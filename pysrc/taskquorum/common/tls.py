@@ -28,8 +28,11 @@ def plain(pem: bytes) -> bytes:
 
 def _check_pem(option: str, file: Path) -> None:
     """Raises ConfigError for a file that OpenSSL would refuse without naming the cause."""
-    if b"-----BEGIN" not in file.read_bytes():
+    pem = file.read_bytes()
+    if b"-----BEGIN" not in plain(pem):
         raise ConfigError(f"{option}: {file} has no line -----BEGIN. Pass a PEM file, and save it as UTF-8")
+    if b"-----BEGIN" not in pem:
+        raise ConfigError(f"{option}: {file} is saved as UTF-16, which Windows calls Unicode. Save the file as UTF-8")
 
 
 class Certificate:
