@@ -115,12 +115,27 @@ def test_the_schema_checks_the_data_of_each_type():
         {"type": "object", "properties": {name: {"$ref": "#"} for name in "abcdefghij"}, "required": list("abcdefghij")},
         {"type": "array", "items": True},
         {"type": [], "enum": 7},
+        {"type": "object", "properties": {"note": {"type": "string", "default": None}}},
         {"allOf": [{"type": "object"}, {"required": ["a"]}]},
     ],
 )
 def test_data_without_a_strict_form_is_asked_for_as_text(input_schema):
     schema = Dag.plan_schema([{"name": "odd", "input_schema": input_schema}])
     assert json.dumps(input_schema) in schema["properties"]["tasks"]["items"]["properties"]["data_json"]["description"]
+
+
+@pytest.mark.parametrize(
+    ("speed", "allowed"),
+    [
+        ({"type": ["string", "null"], "enum": ["fast", None], "default": None}, ["fast", None]),
+        ({"enum": ["fast", None], "default": None}, ["fast", None]),
+        ({"type": "string", "enum": ["fast", None], "default": "fast"}, ["fast"]),
+    ],
+)
+def test_an_enum_with_null_allows_only_its_values(speed, allowed):
+    schema = Dag.plan_schema([{"name": "port", "input_schema": {"type": "object", "properties": {"speed": speed}}}])
+    data = jsonschema.Draft202012Validator(schema["properties"]["tasks"]["items"]["properties"]["data"])
+    assert [value for value in ("fast", "other", None) if data.is_valid({"speed": value})] == allowed
 
 
 def test_a_planning_loop_survives_a_crash_at_every_write():

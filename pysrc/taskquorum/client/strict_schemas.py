@@ -19,6 +19,7 @@ PARTS_MAX: Final = 300
 """The limit on the schemas within one schema, after its references have been written out."""
 
 _SCALARS: Final = ("string", "integer", "number", "boolean", "null")
+_NULL: Final = {"type": "null"}
 _SILENT: Final = ("$schema", "$id", "$defs", "definitions", "$comment", "title", "discriminator")
 """The keywords that say nothing about the values."""
 _EXTENDING: Final = ("allOf", "anyOf", "oneOf", "if", "patternProperties", "prefixItems")
@@ -74,11 +75,14 @@ class StrictSchema:
     def _structure(self, rest: Schema, depth: int) -> Schema:
         """Returns the strict keywords of one schema, and removes the keywords that they replace from `rest`."""
         values = [rest["const"]] if "const" in rest else _list(rest.get("enum", []))
-        value_types = set(map(type, values))
+        choices = [value for value in values if value is not None]
+        value_types = set(map(type, choices))
         kind = rest.pop("type", None)
         if value_types in ({str}, {int}):
             rest.pop("const" if "const" in rest else "enum")
-            return {"type": "string" if value_types == {str} else "integer", "enum": values}
+            enum = {"type": "string" if value_types == {str} else "integer", "enum": choices}
+            type_allows_null = kind is None or (isinstance(kind, list) and "null" in kind)
+            return self._union([enum, _NULL], rest, depth) if None in values and type_allows_null else enum
         if kind is None:
             return self._union(_list(rest.pop("anyOf", None) or rest.pop("oneOf", None)), rest, depth)
         if isinstance(kind, list):
@@ -105,12 +109,19 @@ class StrictSchema:
         if not isinstance(fields, Mapping) or rest.pop("additionalProperties", False) is not False:
             raise NotStrictError
         # The model must write every field, so it can leave one out only by writing its default.
-        optional = [field for name, field in fields.items() if name not in required]
-        if not all(isinstance(field, Mapping) and "default" in field for field in optional):
+        optional = {name: field for name, field in fields.items() if name not in required}
+        if not all(isinstance(field, Mapping) and "default" in field for field in optional.values()):
             raise NotStrictError
         if not all(isinstance(name, str) and name in fields for name in required):
             raise NotStrictError
-        return closed({name: self._rewritten(field, depth + 1) for name, field in fields.items()})
+        strict = {name: self._rewritten(field, depth + 1) for name, field in fields.items()}
+        if any(field["default"] is None and not _allows_null(strict[name]) for name, field in optional.items()):
+            raise NotStrictError
+        return closed(strict)
+
+
+def _allows_null(strict: Schema) -> bool:
+    return strict.get("type") == "null" or any(map(_allows_null, strict.get("anyOf", ())))
 
 
 def _merged(inner: Any, outer: Schema) -> Schema:
