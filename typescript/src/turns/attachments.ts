@@ -30,7 +30,17 @@ export function inUtf8({ data, mediaType }: Attachment): Attachment {
   if (text === undefined || text.slice(0, START_CHARACTERS).includes("\0")) {
     throw new TypeError(`an attached file of the type ${bareType} is not text in ${charset}: save the file as UTF-8`);
   }
-  return { data: new TextEncoder().encode(text), mediaType: bareType };
+  // UTF-8 keeps its byte order mark, because recorded steps depend on the exact bytes.
+  return { data: charset === "utf-8" ? data : new TextEncoder().encode(text), mediaType: bareType };
+}
+
+/** Like `inUtf8` for a file that is already stored. An error would end a waiting turn, and every later one that remembers it. */
+export function readable(file: Attachment): Attachment {
+  try {
+    return inUtf8(file);
+  } catch {
+    return file;
+  }
 }
 
 function decoded(data: Uint8Array, charset: string): string | undefined {

@@ -2,7 +2,7 @@
 
 import type { Part } from "../chat/parts.ts";
 import { isRecord } from "../json.ts";
-import { inUtf8 } from "./attachments.ts";
+import { readable } from "./attachments.ts";
 import { contentOfUrl } from "./files.ts";
 import {
   type ChatMessage,
@@ -192,7 +192,7 @@ function contentOf(part: Part): Content {
   const data = part.data instanceof Uint8Array ? part.data : contentOfUrl(part.url);
   if (data === undefined) return NO_FILE;
   const filename = typeof part.filename === "string" ? part.filename : undefined;
-  return { ...inUtf8({ data, mediaType: String(part.mediaType || "application/octet-stream") }), filename };
+  return { ...readable({ data, mediaType: String(part.mediaType || "application/octet-stream") }), filename };
 }
 
 export function callOf(part: Part): PastCall {
