@@ -496,6 +496,10 @@ class StateReader:
     def conflict(self, tenant: str, id: str) -> tuple[int, bytes | None]: ...
     def conflicts(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
         """Lists conflicts in the same way as `tasks`. `query` is {tenant, kind?, task?, open?, limit, cursor?, count?}."""
+    def claims(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        """Lists the tasks that hold or await claims in the same way as `tasks`. `query` is {tenant, claim, limit, cursor?}."""
+    def recent_runs(self, tenant: str, name: str) -> tuple[int, bytes | None]:
+        """Returns the ids of a schedule's latest tasks as a JSON array, newest first."""
     def audits(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
         """Lists audit records in the same way as `tasks`. `query` is {tenant?, by?, limit, cursor?, count?}."""
     def key_at(self, tenant: str, key: str, at: int) -> tuple[int, int, bytes | None, int]:

@@ -302,8 +302,20 @@ impl Body {
             Self::FireSchedule(fire) if fire.overlap() == Overlap::Owe => crate::SAFE_DEFAULTS_VERSION,
             Self::AccountMemory(_) | Self::CallMap(_) | Self::AdvanceMap(_) => crate::SAFE_DEFAULTS_VERSION,
             Self::Fork(fork) if fork.from_step == 0 => crate::SAFE_DEFAULTS_VERSION,
+            _ if self.preview().is_some() => crate::SAFE_DEFAULTS_VERSION,
             _ if self.has_spec(|spec| !spec.reuse.is_empty()) => crate::SAFE_DEFAULTS_VERSION,
             _ => MACHINE_VERSION_FLOOR,
+        }
+    }
+
+    /// Returns the mark of the preview that the command must match. See [`Retry::preview`].
+    pub fn preview(&self) -> Option<&str> {
+        match self {
+            Self::Retry(Retry { preview, .. })
+            | Self::Fork(Fork { preview, .. })
+            | Self::ResolveConflict(ResolveConflict { preview, .. })
+            | Self::FireSchedule(FireSchedule { preview, .. }) => preview.as_deref(),
+            _ => None,
         }
     }
 
@@ -335,6 +347,7 @@ impl Body {
             }
             Self::FireSchedule(fire) => fire.dropped = 0,
             Self::Progress(progress) => progress.starts_in_ms = None,
+            Self::DrainAgent(drain) => drain.is_lasting = false,
             _ => {}
         }
     }

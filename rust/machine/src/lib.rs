@@ -50,4 +50,4 @@ pub use state::key_history::{KeyPiece, KeyRange, key_at, keys, oldest_key_revisi
 pub use steps::map_children::find_map_child;
 pub use steps::versions::required_version;
 pub use tasks::retention_cursor::{CLOCK_JUMP_US, RetentionCursor};
-pub use tasks::task::{LiveTask, max_attempts_of};
+pub use tasks::task::{LiveTask, max_attempts_of, needs_of};

@@ -272,6 +272,15 @@ impl StateReader {
         self.listed(py, |rows| query::conflicts(rows, &query))
     }
 
+    fn claims<'py>(&self, py: Python<'py>, query: &[u8]) -> PyResult<Listed<'py>> {
+        let query: TaskQuery = serde_json::from_slice(query).map_err(invalid)?;
+        self.listed(py, |rows| query::claims(rows, &query))
+    }
+
+    fn recent_runs<'py>(&self, py: Python<'py>, tenant: &str, name: &str) -> PyResult<Found<'py>> {
+        self.found(py, |rows| query::recent_runs(rows, tenant, name))
+    }
+
     fn audits<'py>(&self, py: Python<'py>, query: &[u8]) -> PyResult<Listed<'py>> {
         let query: AuditQuery = serde_json::from_slice(query).map_err(invalid)?;
         self.listed(py, |rows| query::audits(rows, &query))

@@ -152,6 +152,7 @@ class Retry(Command):
     limits: Mapping[str, int] = {}
     from_step: int = 0
     replacement: Replacement | None = None
+    preview: str | None = None
 
 
 class TypeDefaults(Part):
@@ -185,6 +186,7 @@ class DrainAgent(Command):
     NAME = "drain_agent"
     agent_id: str
     drain: bool = False
+    is_lasting: bool = False
 
 
 class Start(Command):
@@ -366,6 +368,7 @@ class FireSchedule(Command):
     dropped: int = 0
     owed_wall_us: Sequence[int] = []
     first_owed_wall_us: int = 0
+    preview: str | None = None
 
 
 class GrantLease(Command):
@@ -494,6 +497,7 @@ class ResolveConflict(Command):
     position: int
     winner: str
     loser: str = "wait"
+    preview: str | None = None
 
 
 class Suspend(Command):
@@ -775,6 +779,7 @@ class Fork(Command):
     idempotency_key: str = ""
     body_hash: str = ""
     replacement: Replacement | None = None
+    preview: str | None = None
 
 
 class DeleteBlob(Command):

@@ -87,6 +87,9 @@ pub struct DrainAgent {
     /// True to start draining the agent, false to stop.
     #[prost(bool, tag = "2")]
     pub drain: bool,
+    /// True if the drain also holds for later processes with this id. Added in machine version 15.
+    #[prost(bool, tag = "3")]
+    pub is_lasting: bool,
 }
 
 /// Takes a node's agents out of service until the drain is cancelled.

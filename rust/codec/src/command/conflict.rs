@@ -24,4 +24,7 @@ pub struct ResolveConflict {
     #[prost(enumeration = "super::Loser", tag = "5")]
     #[serde(deserialize_with = "json::named::<super::Loser, _>")]
     pub loser: i32,
+    /// Works like [`super::Retry::preview`].
+    #[prost(string, optional, tag = "6")]
+    pub preview: Option<String>,
 }

@@ -87,6 +87,9 @@ pub struct FireSchedule {
     /// With [`Overlap::Owe`], the first owed time that the proposer read, or 0. The command is rejected if that has changed.
     #[prost(uint64, tag = "12")]
     pub first_owed_wall_us: u64,
+    /// Works like [`super::Retry::preview`].
+    #[prost(string, optional, tag = "13")]
+    pub preview: Option<String>,
 }
 
 /// What a schedule does when it is due while its previous task has not ended.

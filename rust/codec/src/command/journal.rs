@@ -154,6 +154,9 @@ pub struct Fork {
     pub body_hash: Vec<u8>,
     #[prost(message, optional, tag = "7")]
     pub replacement: Option<Replacement>,
+    /// Works like [`super::Retry::preview`].
+    #[prost(string, optional, tag = "8")]
+    pub preview: Option<String>,
 }
 
 /// A result for the step from which a retry or fork starts. The agent records it instead of calling the step's function.

@@ -290,4 +290,8 @@ pub struct Retry {
     pub from_step: u32,
     #[prost(message, optional, tag = "5")]
     pub replacement: Option<super::Replacement>,
+    /// If present, the command is applied only if its consequences have this mark. An empty mark asks for a preview. See
+    /// `machine/src/dispatch/preview.rs`. Added in machine version 15.
+    #[prost(string, optional, tag = "6")]
+    pub preview: Option<String>,
 }

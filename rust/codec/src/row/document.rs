@@ -37,6 +37,9 @@ pub struct DocumentRow {
     /// Number of due times that got no run.
     #[prost(uint64, tag = "12")]
     pub dropped: u64,
+    /// The ids of a schedule's latest tasks, newest first.
+    #[prost(bytes = "vec", repeated, tag = "13")]
+    pub recent_task_ids: Vec<Vec<u8>>,
 }
 
 impl DocumentRow {

@@ -233,6 +233,9 @@ pub struct AgentRow {
     /// The retry policy and time limit that the agent gives to tasks without their own, sorted by task type.
     #[prost(message, repeated, tag = "202")]
     pub defaults: Vec<TypeDefaults>,
+    /// True if the agent is drained again whenever it registers. Always false before machine version 15.
+    #[prost(bool, tag = "203")]
+    pub stays_drained: bool,
 }
 
 /// The label that dedicates an agent to a single tenant.

@@ -132,6 +132,9 @@ pub struct AskedQuestion {
     /// The value of [`super::Dialogue::change`] when the question was asked. Always empty before machine version 15.
     #[prost(string, tag = "7")]
     pub change: String,
+    /// True if the deadline passed, so that the result is the question's `otherwise`. Always false before machine version 15.
+    #[prost(bool, tag = "8")]
+    pub timed_out: bool,
 }
 
 /// Maps a step's id to its current number and state. Stored under [`super::key::step_index`].

@@ -56,3 +56,21 @@ fn the_account_of_memory_waits_for_the_upgrade() {
 fn a_task_with_reuse_waits_for_the_upgrade() {
     assert_eq!(common::safe_defaults::submit_with_reuse().machine_version(), SAFE_DEFAULTS_VERSION);
 }
+
+/// A node that ignored the mark would apply a command that the others only preview.
+#[test]
+fn a_preview_waits_for_the_upgrade() {
+    for mut body in common::safe_defaults::previews() {
+        body.adapt_to(MACHINE_VERSION_FLOOR);
+        assert_eq!(body.machine_version(), SAFE_DEFAULTS_VERSION, "{}", body.name());
+    }
+}
+
+#[test]
+fn a_drain_lasts_only_after_the_upgrade() {
+    let mut body = common::safe_defaults::lasting_drain();
+    body.adapt_to(SAFE_DEFAULTS_VERSION);
+    assert_eq!(body, common::safe_defaults::lasting_drain());
+    body.adapt_to(MACHINE_VERSION_FLOOR);
+    assert!(matches!(body, Body::DrainAgent(drain) if drain.drain && !drain.is_lasting));
+}

@@ -98,6 +98,7 @@ pub fn bodies() -> Vec<Body> {
             position: 3,
             winner: id(4),
             loser: Loser::Rollback as i32,
+            preview: None,
         })],
         dialogue(),
         negotiation(),
@@ -145,7 +146,7 @@ fn agents() -> Vec<Body> {
         }),
         Body::LeaveAgent(LeaveAgent { agent_id: text("agent") }),
         Body::ResetAgent(ResetAgent { agent_id: text("agent") }),
-        Body::DrainAgent(DrainAgent { agent_id: text("agent"), drain: true }),
+        Body::DrainAgent(DrainAgent { agent_id: text("agent"), drain: true, is_lasting: false }),
     ]
 }
 
@@ -315,6 +316,7 @@ fn documents() -> Vec<Body> {
             submit: Some(Submit { tenant: text("default"), tasks: vec![task_spec()], ..Submit::default() }),
             error: String::new(),
             is_extra: false,
+            preview: None,
         }),
     ]
 }

@@ -57,6 +57,7 @@ pub fn bodies() -> Vec<Body> {
             payload: Some(b"4".to_vec()),
             idempotency_key: idempotency_key(),
             body_hash: body_hash(),
+            preview: None,
         }),
         Body::DeleteBlob(DeleteBlob { tenant: text("default"), sha256: "0f".repeat(32) }),
     ]

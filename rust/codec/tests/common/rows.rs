@@ -170,6 +170,7 @@ fn agent_row() -> AgentRow {
         process: Vec::new(),
         request: Vec::new(),
         isolates: Vec::new(),
+        stays_drained: false,
     }
 }
 
@@ -381,6 +382,7 @@ fn shared_samples() -> Vec<Sample> {
         last_task_id: id(7),
         last_error: String::new(),
         paused: false,
+        recent_task_ids: Vec::new(),
     };
     vec![
         row_sample("audit", audit_row()),

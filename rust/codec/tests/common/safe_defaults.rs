@@ -113,6 +113,35 @@ pub fn owed_runs() -> Body {
     })
 }
 
+pub fn previews() -> [Body; 4] {
+    let preview = || Some(text("mark"));
+    [
+        Body::Retry(Retry { preview: preview(), ..Default::default() }),
+        Body::Fork(Fork { from_step: 1, preview: preview(), ..Default::default() }),
+        Body::ResolveConflict(ResolveConflict { preview: preview(), ..Default::default() }),
+        Body::FireSchedule(FireSchedule { preview: preview(), ..FireSchedule::default() }),
+    ]
+}
+
+pub fn lasting_drain() -> Body {
+    Body::DrainAgent(DrainAgent { agent_id: text("agent"), drain: true, is_lasting: true })
+}
+
+fn operator_samples() -> [Sample; 8] {
+    let [retry, fork, resolve, fire] = previews();
+    let question = AskedQuestion { timed_out: true, ..AskedQuestion::default() };
+    [
+        frame_sample("command_retry_preview", FrameKind::EntryPayload, entry(retry)),
+        frame_sample("command_fork_preview", FrameKind::EntryPayload, entry(fork)),
+        frame_sample("command_resolve_conflict_preview", FrameKind::EntryPayload, entry(resolve)),
+        frame_sample("command_fire_schedule_preview", FrameKind::EntryPayload, entry(fire)),
+        frame_sample("command_drain_agent_lasting", FrameKind::EntryPayload, entry(lasting_drain())),
+        row_sample("agent_stays_drained", AgentRow { stays_drained: true, ..Default::default() }),
+        row_sample("document_recent_runs", DocumentRow { recent_task_ids: vec![id(1)], ..DocumentRow::default() }),
+        row_sample("step_question_timed_out", StepRow { question: Some(question.into()), ..StepRow::default() }),
+    ]
+}
+
 pub fn submit_with_reuse() -> Body {
     Body::Submit(Submit { tasks: vec![TaskSpec { reuse: text("v1"), ..TaskSpec::default() }], ..Submit::default() })
 }
@@ -164,5 +193,5 @@ pub fn samples() -> Vec<Sample> {
         row_sample("task_outdated_answers", TaskRow { dialogue: Some(dialogue.into()), ..TaskRow::default() }),
         row_sample("step_question_with_change", StepRow { question: Some(question.into()), ..StepRow::default() }),
     ];
-    others.into_iter().chain(map_samples()).chain(reuse_samples()).collect()
+    others.into_iter().chain(map_samples()).chain(reuse_samples()).chain(operator_samples()).collect()
 }

@@ -32,6 +32,12 @@ pub(crate) struct Claimant {
     writes: Vec<Pattern>,
 }
 
+impl Claimant {
+    pub(crate) fn is_held(&self) -> bool {
+        !self.place.0
+    }
+}
+
 /// Describes another task whose claim conflicts with the claim being checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Clash {

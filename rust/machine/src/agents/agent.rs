@@ -165,8 +165,9 @@ impl ApplyContext<'_> {
         let agent = self.agents.edit(&id);
         let row = Arc::make_mut(&mut agent.row);
         let was_lost_draining = std::mem::take(&mut row.was_draining) && agent_status(row) == AgentStatus::Lost;
-        let is_draining =
-            keeps_drain && row.process == command.process && (was_lost_draining || agent_status(row) == AgentStatus::Draining);
+        let is_same_process = keeps_drain && row.process == command.process;
+        let was_draining = was_lost_draining || agent_status(row) == AgentStatus::Draining;
+        let is_draining = row.stays_drained || (is_same_process && was_draining);
         row.node_id.clone_from(&command.node_id);
         row.agent_epoch = revision;
         row.capabilities.clone_from(&command.capabilities);
@@ -225,7 +226,8 @@ impl ApplyContext<'_> {
         Ok(Outcome { agent_epoch: epoch, ..Outcome::accepted(self.state.revision) })
     }
 
-    /// Starts or stops draining an agent. A draining agent keeps its current tasks but receives no new ones.
+    /// Starts or stops draining an agent. A draining agent keeps its current tasks but receives no new ones. A lasting drain
+    /// can also be started and ended while the agent is away.
     pub(crate) fn drain_agent(&mut self, command: &DrainAgent) -> ApplyResult<Outcome> {
         let id = self.agents.named(&command.agent_id)?;
         let row = self.agents.row(&id);
@@ -235,15 +237,25 @@ impl ApplyContext<'_> {
         } else {
             (AgentStatus::Up, EventKind::AgentResumed)
         };
+        let stays_drained = command.drain && (command.is_lasting || row.stays_drained);
         match agent_status(&row) {
-            now if now == wanted => return Ok(Outcome { replayed: true, agent_epoch: epoch, ..Outcome::accepted(row.revision) }),
+            now if now == wanted && stays_drained == row.stays_drained => {
+                return Ok(Outcome { replayed: true, agent_epoch: epoch, ..Outcome::accepted(row.revision) });
+            }
             AgentStatus::Up | AgentStatus::Draining => {}
+            AgentStatus::Lost | AgentStatus::Left if command.is_lasting || (row.stays_drained && !command.drain) => {
+                let row = Arc::make_mut(&mut self.agents.edit(&id).row);
+                (row.stays_drained, row.was_draining) = (stays_drained, false);
+                self.agents.record_event(&mut self.state, &id, kind);
+                return Ok(Outcome { agent_epoch: epoch, ..Outcome::accepted(self.state.revision) });
+            }
             AgentStatus::Lost | AgentStatus::Left => {
                 return refuse(Refusal::WrongState, "", "the agent is lost or has left: it must register again");
             }
         }
         self.cancel_prefetch_of(&id, "agent_draining")?;
         self.cancel_isolation_of(&id)?;
+        Arc::make_mut(&mut self.agents.edit(&id).row).stays_drained = stays_drained;
         self.agents.set_status(&mut self.state, &id, wanted, kind);
         self.state.signals.push(crate::Signal::Command { task: None, agent: id });
         Ok(Outcome { agent_epoch: epoch, ..Outcome::accepted(self.state.revision) })

@@ -11,7 +11,7 @@ use codec::{Outcome, Refusal, TaskId};
 use crate::Signal;
 use crate::admission::hold_index::Tenures;
 use crate::core::apply_context::{ApplyContext, ApplyResult, refuse};
-use crate::core::limits::OVERLAP_GRACE_MS;
+use crate::core::limits::{OVERLAP_GRACE_MS, RECENT_RUNS_MAX};
 use crate::core::version::SCHEDULE_ERROR_VERSION;
 
 impl ApplyContext<'_> {
@@ -58,6 +58,10 @@ impl ApplyContext<'_> {
             let ordered = unlisted.map(|last| after(submit, last));
             outcome = self.submit_run(ordered.as_ref().unwrap_or(submit), run.as_ref(), due_wall_us)?;
             row.last_task_id = outcome.task_ids.first().cloned().unwrap_or_default();
+            if self.state.owes_runs() {
+                row.recent_task_ids.truncate(RECENT_RUNS_MAX - 1);
+                row.recent_task_ids.insert(0, row.last_task_id.clone());
+            }
         }
         self.state.write_document(row_key, before_wall_us, &row)?;
         self.state.signals.push(Signal::Schedules);

@@ -251,6 +251,8 @@ pub const TURN_SWEEP: (usize, usize) = (100, 1 << 20);
 pub const FORCED_SCAN_MAX: usize = 10_000;
 /// Time that a scheduled run or a turn is given to stop when the next one replaces it, in milliseconds.
 pub const OVERLAP_GRACE_MS: u64 = 30_000;
+/// Number of its latest tasks that a schedule remembers.
+pub const RECENT_RUNS_MAX: usize = 20;
 /// Longest time for which a revoked attempt keeps its slot, claims and concurrency key, whatever its agent asks for.
 pub const STOP_MS_MAX: u64 = 3_600_000;
 /// Maximum size of one blob, in bytes.

@@ -169,6 +169,10 @@ impl StateContext<'_> {
         self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
     }
 
+    pub(crate) fn marks_timeouts(&self) -> bool {
+        self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
+    }
+
     pub(crate) fn owes_runs(&self) -> bool {
         self.machine.meta().machine_version >= SAFE_DEFAULTS_VERSION
     }

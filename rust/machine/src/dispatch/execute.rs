@@ -92,6 +92,9 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command, body: &
     }
     // Tasks that were taken from an agent may have ended as a result, which affects their dependents and parents.
     context.cascade()?;
+    if let Some(shown) = body.preview().filter(|_| !outcome.replayed) {
+        context.compare_with_preview(body, shown)?;
+    }
     context.start_prefetched()?;
     context.admit()?;
     context.assign_isolated()?;

@@ -7,4 +7,5 @@ mod execute;
 mod expire;
 mod indexes;
 pub(crate) mod load;
+mod preview;
 pub(crate) mod seed;

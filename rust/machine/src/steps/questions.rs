@@ -216,6 +216,7 @@ impl ApplyContext<'_> {
         if let Some(question) = &mut row.question {
             question.signal_sequence = sequence;
             question.took_broadcast = matches!(from, From::Signal) && sequence == 0 && self.state.keeps_constraints();
+            question.timed_out = matches!(from, From::Otherwise) && self.state.marks_timeouts();
         }
         self.effort.add_answer(row.encoded_len() + ROW_OVERHEAD_BYTES as usize);
         self.dialogue_of(id)?.answered_number = self.next_number(id)?;

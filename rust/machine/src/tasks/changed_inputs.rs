@@ -223,6 +223,7 @@ impl ApplyContext<'_> {
 
     /// Deletes the task's checkpoint and steps, except for its effects, its signals and possibly its answers.
     pub(crate) fn discard_work(&mut self, id: TaskId, answers: Answers) -> ApplyResult {
+        self.graph.started_anew.insert(id);
         let (row, state) = self.task_and_state(id)?;
         if state.tracks_effects() {
             self.doubt_unlisted_effects(id)?;

@@ -122,6 +122,8 @@ pub(crate) struct GraphEdits {
     pub(super) new_gang_members: GangMembers,
     /// The task that this command retries from a step.
     pub(super) rewound: Option<TaskId>,
+    /// The tasks whose steps and checkpoint this command has discarded.
+    pub(crate) started_anew: BTreeSet<TaskId>,
 }
 
 impl GraphEdits {

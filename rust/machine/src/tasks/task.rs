@@ -203,7 +203,7 @@ pub(super) fn dependency_failure_of(row: &TaskRow) -> DependencyFailure {
 }
 
 /// Returns the resources that an attempt uses, sorted by name. `slots` is always included, because submission adds it.
-pub(crate) fn needs_of(row: &TaskRow) -> &[Amount] {
+pub fn needs_of(row: &TaskRow) -> &[Amount] {
     row.requirements.as_ref().map_or(&[], |r: &Requirements| r.resources.as_slice())
 }
 

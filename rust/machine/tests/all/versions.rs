@@ -456,3 +456,15 @@ fn an_old_log_does_not_resume_a_cancelled_task() {
     assert!(last_output(14, lines).starts_with("> cancelled"));
     assert!(last_output(15, lines).starts_with("> ready"));
 }
+
+#[test]
+fn only_a_lasting_drain_holds_for_the_next_process() {
+    let gets_work = |lines: &str| {
+        last_output(15, &format!("agent a | {lines} | agent a | submit t | assign t a | show t")).starts_with("> assigned")
+    };
+    assert!(gets_work("drain a | leave a"));
+    assert!(!gets_work("drain a lasting | drain a | leave a"));
+    assert!(!gets_work("drain a | drain a lasting"));
+    assert!(!gets_work("leave a | drain a lasting"));
+    assert!(gets_work("drain a lasting | leave a | resume a"));
+}

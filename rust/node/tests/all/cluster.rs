@@ -271,7 +271,11 @@ fn changes_to_the_row_of_a_dead_agent_do_not_renew_its_lease() {
     let registered_us = cluster.now_us;
     for second in 1..=3 {
         cluster.until(2, "the next second", |c| c.now_us >= registered_us + second * 1_000_000);
-        accept(&mut cluster, leader, Body::DrainAgent(DrainAgent { agent_id: "a".into(), drain: second != 2 }));
+        accept(
+            &mut cluster,
+            leader,
+            Body::DrainAgent(DrainAgent { agent_id: "a".into(), drain: second != 2, is_lasting: false }),
+        );
     }
     cluster.until(2, "the agent's loss", |c| c.hosts[&leader].driver.view().live_agents == 0);
 }

@@ -1,9 +1,12 @@
 //! Reads agents: their declared capabilities, their current tasks, and their statistics.
 
+use std::collections::BTreeMap;
+
 use codec::TaskId;
-use codec::row::{AgentRow, AgentStatus, Cf, SharedKind, StateRead, StoppingRow, index, key};
+use codec::row::{AgentRow, AgentStatus, Cf, DrainState, MemberRow, SharedKind, StateRead, StoppingRow, index, key};
 use serde::Deserialize;
 
+use super::claims::name_task;
 use super::json::{self, Object};
 use super::list::{Page, after_cursor, foreign_cursor, hex};
 use super::task::{amounts, labels, levels};
@@ -177,6 +180,9 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, agent_id: &str, agent: &AgentR
     object.text_or_null("node_id", &agent.node_id);
     object.number("agent_epoch", agent.agent_epoch);
     object.text("status", shown_status(agent, now_us));
+    object.boolean("stays_drained", agent.stays_drained);
+    let node = super::get::<MemberRow>(rows, Cf::Member, agent.node_id.as_bytes())?;
+    object.boolean("node_is_draining", node.is_some_and(|node| node.drain() != DrainState::None));
     levels(object.value("capabilities"), &agent.capabilities);
     amounts(object.value("resources"), &agent.resources);
     labels(object.value("labels"), &agent.labels);
@@ -203,17 +209,25 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, agent_id: &str, agent: &AgentR
     written
 }
 
-/// Writes the tasks that the agent holds and the tasks that it was sent in advance, at most `PAGE_ITEMS_MAX` in total.
+/// Writes the resources in use, and up to `PAGE_ITEMS_MAX` each of the tasks that the agent holds and that it was sent in advance.
 fn held(object: &mut Object<'_>, rows: &dyn StateRead, agent_id: &str) -> Result<()> {
     let mut held: Vec<(TaskId, codec::row::TaskRow)> = Vec::new();
-    for id in indexed(rows, &index::by_agent_prefix(agent_id), limits::PAGE_ITEMS_MAX)? {
+    for id in indexed(rows, &index::by_agent_prefix(agent_id), limits::PAGE_SCAN_MAX)? {
         held.extend(task_row(rows, id)?.map(|task| (id, task)));
     }
     let (held, ahead): (Vec<_>, Vec<_>) = held.into_iter().partition(|(_, task)| task.status().held());
+    let mut used = BTreeMap::<&str, u64>::new();
+    for need in held.iter().flat_map(|(_, task)| machine::needs_of(task)) {
+        *used.entry(&need.name).or_default() += need.amount;
+    }
+    let mut amounts = Object::new(object.value("used"));
+    used.into_iter().for_each(|(name, amount)| amounts.number(name, amount));
+    amounts.end();
     for (name, tasks) in [("held", held), ("fetched_ahead", ahead)] {
-        json::array(object.value(name), &tasks, |out, (id, task)| {
+        json::array(object.value(name), &tasks[..tasks.len().min(limits::PAGE_ITEMS_MAX)], |out, (id, task)| {
             let mut item = Object::new(out);
             item.id("task_id", &id.0);
+            name_task(&mut item, task);
             item.number("epoch", task.epoch.into());
             item.text("status", task.status().name());
             item.end();

@@ -5,6 +5,7 @@ use codec::row::{self, Cf, ConflictKind, ConflictRow, SharedKind, StateRead, ind
 use codec::rule::Rule;
 use serde::Deserialize;
 
+use super::claims::{Holders, name_task};
 use super::json::{self, Object};
 use super::list::{after_cursor, cursor_at};
 use super::{Page, QueryError, Result, get, limits};
@@ -44,12 +45,10 @@ fn record(rows: &dyn StateRead, tenant: &str, revision: u64, position: u32) -> R
 /// Returns a conflict as a JSON object, or `None` if it does not exist.
 pub fn conflict(rows: &dyn StateRead, tenant: &str, id: &str) -> Result<Option<Vec<u8>>> {
     let Some((revision, position)) = parts(id).filter(|_| tenant.len() <= 255) else { return Ok(None) };
-    let found = record(rows, tenant, revision, position)?;
-    Ok(found.map(|found| {
-        let mut out = Vec::new();
-        write(&mut out, &found, position);
-        out
-    }))
+    let Some(found) = record(rows, tenant, revision, position)? else { return Ok(None) };
+    let mut out = Vec::new();
+    write(&mut out, rows, &found, position, &mut Holders::default())?;
+    Ok(Some(out))
 }
 
 /// Returns one page of conflicts, newest first.
@@ -91,6 +90,7 @@ pub fn conflicts(rows: &dyn StateRead, query: &ConflictQuery) -> Result<Page> {
     let keys = keys_from(rows, cf, &prefix, &start, limits::PAGE_SCAN_MAX + 1)?;
     let limit = query.limit.clamp(1, limits::PAGE_ITEMS_MAX);
     let (mut items, mut taken, mut seen) = (vec![b'['], 0, 0);
+    let mut holders = Holders::default();
     for found in keys.iter().take(limits::PAGE_SCAN_MAX) {
         if taken == limit || items.len() >= limits::PAGE_BYTES_MAX {
             break;
@@ -100,7 +100,7 @@ pub fn conflicts(rows: &dyn StateRead, query: &ConflictQuery) -> Result<Page> {
         if taken > 0 {
             items.push(b',');
         }
-        write(&mut items, &row, position);
+        write(&mut items, rows, &row, position, &mut holders)?;
         taken += 1;
     }
     items.push(b']');
@@ -131,18 +131,26 @@ fn keys_from(rows: &dyn StateRead, cf: Cf, prefix: &[u8], start: &[u8], most: us
     Ok(keys)
 }
 
-fn write(out: &mut Vec<u8>, row: &ConflictRow, position: u32) {
+fn write(out: &mut Vec<u8>, rows: &dyn StateRead, row: &ConflictRow, position: u32, holders: &mut Holders) -> Result<()> {
+    let task_of = |id: &[u8]| TaskId::from_slice(id).map_or(Ok(None), |id| super::task_row(rows, id));
+    let parties = row.parties.iter().map(|party| Ok((party, task_of(&party.task_id)?))).collect::<Result<Vec<_>>>()?;
     let mut object = Object::new(out);
     object.text("id", &format!("{}-{position}", row.revision));
     object.text("kind", row.kind().name());
     object.text("subject", &row.subject);
-    json::array(object.value("parties"), &row.parties, |out, party| {
+    json::array(object.value("parties"), &parties, |out, (party, task)| {
         let mut object = Object::new(out);
         object.id("task_id", &party.task_id);
         object.number("epoch", party.epoch.into());
         object.text_or_null("name", &party.name);
+        if let Some(task) = task {
+            name_task(&mut object, task);
+        }
         object.end();
     });
+    if let Some((_, Some(waiter))) = parties.first().filter(|_| row.open) {
+        holders.write(&mut object, rows, waiter)?;
+    }
     object.text("expected", &row.expected);
     object.text("found", &row.found);
     let rule = row.rule.and_then(|rule| serde_json::to_vec(&Rule(rule)).ok());
@@ -159,6 +167,7 @@ fn write(out: &mut Vec<u8>, row: &ConflictRow, position: u32) {
     object.time("at", row.wall_us);
     object.number("revision", row.revision.max(row.resolved_revision));
     object.end();
+    Ok(())
 }
 
 /// Explains why a ready task is blocked by another task that has claimed the same resource. The explanation names that task and
@@ -190,6 +199,7 @@ pub(super) fn waits_for(rows: &dyn StateRead, task: &row::TaskRow) -> Result<Opt
     object.text("detail", &format!("{}{keeps}", detail.trim_end()));
     object.text("task_id", &task.held_back_by);
     object.text("status", &format!("{}{waits}", other.status().name()));
+    Holders::default().write(&mut object, rows, task)?;
     object.end();
     Ok(Some(out))
 }

@@ -88,6 +88,16 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, kind: DocumentKind, tenant: &s
     Ok(())
 }
 
+/// Returns the ids of a schedule's latest tasks as a JSON array, newest first, or `None` if the schedule does not exist.
+pub fn recent_runs(rows: &dyn StateRead, tenant: &str, name: &str) -> Result<Option<Vec<u8>>> {
+    let key = row::key::document(DocumentKind::Schedule, tenant, name);
+    let Some(schedule) = super::get::<DocumentRow>(rows, row::Cf::Key, &key)? else { return Ok(None) };
+    let ids = schedule.recent_task_ids.iter().filter_map(|id| codec::TaskId::from_slice(id).ok());
+    let mut out = Vec::new();
+    array(&mut out, &ids.collect::<Vec<_>>(), |out, id| out.extend(format!("\"{id}\"").bytes()));
+    Ok(Some(out))
+}
+
 /// Returns one page of documents of one kind, ordered by name.
 ///
 /// # Errors

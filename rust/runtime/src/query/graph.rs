@@ -107,6 +107,7 @@ fn node(out: &mut Vec<u8>, id: TaskId, task: &TaskRow) {
     }
     super::reuse::hit_or_wait(&mut object, task);
     object.text_or_null("assigned_agent_id", &task.assigned_agent_id);
+    super::task::failed_on(&mut object, task);
     object.decimal("progress", task.progress_bp.into(), 4);
     object.time("started_at", task.started_wall_us);
     object.time("completed_at", task.completed_wall_us);

@@ -1,5 +1,7 @@
 //! Reads locks with their holders and waiters, and renders the outcome of lock commands.
 
+use std::collections::BTreeSet;
+
 use codec::command::{LockKeep, LockOwner};
 use codec::row::{self, Cf, LockHold, LockRow, LockWait, SharedKind, StateRead, TaskRow};
 use codec::{LockOutcome, TaskId};
@@ -32,7 +34,7 @@ fn lock_row(rows: &dyn StateRead, tenant: &str, name: &str) -> Result<LockRow> {
 /// Returns a lock with its holders and its queue. Both lists are empty for a lock that is not held.
 pub fn lock(rows: &dyn StateRead, tenant: &str, name: &str) -> Result<Vec<u8>> {
     let mut json = Vec::new();
-    write(&mut json, tenant, name, &lock_row(rows, tenant, name)?, meta(rows)?.cluster_us);
+    write(&mut json, rows, tenant, name, &lock_row(rows, tenant, name)?, meta(rows)?.cluster_us)?;
     Ok(json)
 }
 
@@ -44,10 +46,7 @@ pub fn locks(rows: &dyn StateRead, query: &NameQuery) -> Result<Page> {
     query.check_tenant()?;
     let cluster_us = meta(rows)?.cluster_us;
     let prefix = row::key::shared(SharedKind::Lock, &row::key::tenant_scoped(&query.tenant, ""));
-    by_name(rows, query, &prefix, |out, name, value| {
-        write(out, &query.tenant, name, &row::decode::<LockRow>(value)?, cluster_us);
-        Ok(())
-    })
+    by_name(rows, query, &prefix, |out, name, value| write(out, rows, &query.tenant, name, &row::decode(value)?, cluster_us))
 }
 
 /// Returns the status of the wait that was requested at revision `asked`.
@@ -120,14 +119,24 @@ pub fn lock_outcome(outcome: &LockOutcome) -> Vec<u8> {
     json
 }
 
-fn write(out: &mut Vec<u8>, tenant: &str, name: &str, row: &LockRow, cluster_us: u64) {
+fn write(out: &mut Vec<u8>, rows: &dyn StateRead, tenant: &str, name: &str, row: &LockRow, cluster_us: u64) -> Result<()> {
     let mut object = Object::new(out);
     object.text("name", name);
     object.text("tenant", tenant);
     json::array(object.value("holders"), &row.holders, |out, holder| hold(out, holder, Some(cluster_us)));
     json::array(object.value("queue"), &row.waiting, |out, waits| wait(out, waits, cluster_us));
+    let owners = row.holders.iter().map(|hold| &hold.owner).chain(row.waiting.iter().map(|wait| &wait.owner));
+    let ids: BTreeSet<TaskId> = owners.flatten().filter_map(|owner| TaskId::from_slice(&owner.task_id).ok()).collect();
+    let mut tasks = Object::new(object.value("tasks"));
+    for id in ids {
+        let mut task = Object::new(tasks.value(&id.to_string()));
+        super::claims::name_task(&mut task, &super::task_row(rows, id)?.unwrap_or_default());
+        task.end();
+    }
+    tasks.end();
     object.number("revision", row.revision);
     object.end();
+    Ok(())
 }
 
 /// Writes `owner` for a named owner, or `task_id` and `epoch` if the owner is an attempt.

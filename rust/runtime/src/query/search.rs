@@ -52,6 +52,8 @@ pub struct TaskQuery {
     pub budget: Option<String>,
     /// Finds only the turns of this session.
     pub session: Option<String>,
+    /// Finds only tasks that hold or await a claim whose pattern contains this text or overlaps it.
+    pub claim: Option<String>,
     pub error_code: Option<String>,
     /// A whole error message, or the pattern of a group of failures.
     pub error_message: Option<String>,

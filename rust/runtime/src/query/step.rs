@@ -117,8 +117,10 @@ fn write(out: &mut Vec<u8>, rows: &dyn StateRead, number: u32, step: &StepRow) -
     object.number("epoch", step.epoch.into());
     object.number("revision", step.revision);
     object.time("at", step.wall_us);
-    if step.question.is_some() && step.state() == StepState::Completed {
-        people::answered_by(&mut object, rows, step.revision)?;
+    match step.question.as_ref().filter(|_| step.state() == StepState::Completed) {
+        Some(question) if question.timed_out => object.boolean("timed_out", true),
+        Some(_) => people::answered_by(&mut object, rows, step.revision)?,
+        None => {}
     }
     let child = TaskId::from_slice(&step.child_id).ok();
     if step.arrived_cluster_us > 0 {
@@ -192,7 +194,7 @@ fn entry(object: &mut Object<'_>, step: &StepRow) {
     }
 }
 
-fn identity(object: &mut Object<'_>, step: Option<&StepId>) {
+pub(super) fn identity(object: &mut Object<'_>, step: Option<&StepId>) {
     let Some(step) = step else { return };
     object.text("name", &step.name);
     object.text("key", &step.key);

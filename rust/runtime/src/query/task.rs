@@ -94,6 +94,8 @@ fn fields(object: &mut Object<'_>, rows: &dyn StateRead, id: TaskId, task: &Task
     }
     object.text("status", task.status().name());
     object.text_or_null("assigned_agent_id", &task.assigned_agent_id);
+    failed_on(object, task);
+    awaited_by(object, rows, task)?;
     object.time("created_at", task.created_wall_us);
     object.time("started_at", task.started_wall_us);
     object.time("completed_at", task.completed_wall_us);
@@ -375,6 +377,32 @@ pub(super) fn labels(out: &mut Vec<u8>, labels: &[Label]) {
         object.text(&label.key, &label.value);
     }
     object.end();
+}
+
+/// Writes the task and the step that awaited this task. A task of a graph that has ended without completing has those of its
+/// graph, because it can only run again with that graph.
+fn awaited_by(object: &mut Object<'_>, rows: &dyn StateRead, task: &TaskRow) -> Result<()> {
+    let is_unfinished = |task: &TaskRow| task.status().ended() && task.status() != row::Status::Completed;
+    if let Some(step) = &task.call {
+        let mut out = Object::new(object.value("awaited_by"));
+        out.id("task_id", &task.parent_id);
+        super::step::identity(&mut out, Some(step));
+        out.end();
+        return Ok(());
+    }
+    let Some(parent) = TaskId::from_slice(&task.parent_id).ok().filter(|_| is_unfinished(task)) else { return Ok(()) };
+    let is_graph = |parent: &TaskRow| parent.join.is_some() && is_unfinished(parent) && parent.tenant == task.tenant;
+    task_row(rows, parent)?.filter(is_graph).map_or(Ok(()), |graph| awaited_by(object, rows, &graph))
+}
+
+/// Writes the agent that reported the failure of the last attempt of a failed or parked task.
+pub(super) fn failed_on(object: &mut Object<'_>, task: &TaskRow) {
+    let has_failed = matches!(task.status(), row::Status::Failed | row::Status::Parked);
+    // The end of an attempt raises the epoch once. A later attempt would have raised it again.
+    let was_last_attempt = task.epoch <= task.finished_epoch + 1;
+    if has_failed && was_last_attempt && !task.finished_by.is_empty() {
+        object.text("failed_on", &task.finished_by);
+    }
 }
 
 pub(super) fn amounts(out: &mut Vec<u8>, amounts: &[Amount]) {

@@ -2,7 +2,8 @@
 
 use codec::TaskId;
 use codec::command::{Label, Sharing};
-use codec::row::{OrderedRun, Status, TaskError};
+use codec::row::{HeldBack, Holding, OrderedRun, Status, TaskError};
+use machine::limits::RESOURCE_BYTES_MAX;
 use prost::Message;
 
 use super::failures::message_pattern;
@@ -25,6 +26,9 @@ pub(super) struct Filter<'q> {
 
 impl<'q> Filter<'q> {
     pub fn new(query: &'q TaskQuery) -> Result<Self> {
+        if query.claim.as_ref().is_some_and(|claim| claim.len() > RESOURCE_BYTES_MAX) {
+            return Err(QueryError::Query(format!("resource must be at most {RESOURCE_BYTES_MAX} bytes long")));
+        }
         for (field, name) in
             [("tenant", Some(&query.tenant)), ("task_type", query.task_type.as_ref()), ("session", query.session.as_ref())]
         {
@@ -58,6 +62,7 @@ impl<'q> Filter<'q> {
         texts.iter().all(|text| text.is_none())
             && query.label.is_none()
             && query.session.is_none()
+            && query.claim.is_none()
             && query.warning.is_none()
             && !(query.top_level || query.has_children || query.has_warnings || query.skip_cancel_requested)
             && (query.task_type.is_none() || query.status.is_none())
@@ -87,6 +92,7 @@ impl<'q> Filter<'q> {
             && query.label.as_ref().is_none_or(|(key, value)| task.labels.iter().any(|l| l.key == *key && l.value == *value))
             && self.lowercase_name.as_ref().is_none_or(|wanted| task.name.to_lowercase().contains(wanted))
             && self.text.as_ref().is_none_or(has_text)
+            && query.claim.as_deref().is_none_or(|wanted| task.claims(wanted))
             && (!query.has_warnings || task.has_warnings)
             && (!query.has_children || task.join.is_some() || task.steps.is_some())
             && query.error_code.as_ref().is_none_or(|wanted| code == wanted)
@@ -131,12 +137,18 @@ pub(super) struct Searched {
     pub clone_of: Vec<u8>,
     #[prost(message, optional, boxed, tag = "110")]
     sharing: Option<Box<Sharing>>,
+    #[prost(bool, tag = "111")]
+    admitted: bool,
+    #[prost(enumeration = "HeldBack", tag = "112")]
+    held_back: i32,
     #[prost(message, optional, tag = "160")]
     pub steps: Option<()>,
     #[prost(bool, tag = "170")]
     pub cancel_requested: bool,
     #[prost(bool, tag = "171")]
     pub has_warnings: bool,
+    #[prost(message, optional, boxed, tag = "180")]
+    holding: Option<Box<Holding>>,
     #[prost(message, optional, tag = "203")]
     run: Option<OrderedRun>,
 }
@@ -144,6 +156,16 @@ pub(super) struct Searched {
 impl Searched {
     fn session(&self) -> Option<&str> {
         self.run.as_ref().filter(|_| self.parent_id.is_empty() && self.clone_of.is_empty())?.session()
+    }
+
+    pub fn holds_claims(&self) -> bool {
+        self.admitted || self.holding.as_ref().is_some_and(|holding| holding.claims)
+    }
+
+    fn claims(&self, wanted: &str) -> bool {
+        let mut patterns = self.sharing.iter().flat_map(|sharing| sharing.reads.iter().chain(&sharing.writes));
+        let holds_or_waits = self.holds_claims() || self.held_back() == HeldBack::Claim;
+        holds_or_waits && patterns.any(|pattern| pattern.contains(wanted) || codec::pattern::meet(pattern, wanted))
     }
 
     pub fn budget(&self) -> &str {

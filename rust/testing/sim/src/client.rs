@@ -399,7 +399,7 @@ impl World {
                 let row = self.invariants.replay.machine().task(id).map(machine::LiveTask::row).unwrap_or_default();
                 let (revision, position) = (row.conflict_revision, row.conflict_position);
                 let (winner, loser) = (id.to_vec(), rng.below(3) as i32);
-                let body = ResolveConflict { tenant: TENANT.into(), revision, position, winner, loser };
+                let body = ResolveConflict { tenant: TENANT.into(), revision, position, winner, loser, preview: None };
                 Operation::Write { body: Body::ResolveConflict(body) }
             }
             (_, Some(id)) => Operation::Write { body: Body::Retry(Retry { task_id: id.to_vec(), ..Retry::default() }) },

@@ -53,7 +53,9 @@ impl History {
             Op::Register { agent, slots } => Self::register_body(agent, slots),
             Op::Reset { agent } => Body::ResetAgent(ResetAgent { agent_id: agent_name(agent) }),
             Op::Leave { agent } => Body::LeaveAgent(LeaveAgent { agent_id: agent_name(agent) }),
-            Op::DrainAgent { agent, drain } => Body::DrainAgent(DrainAgent { agent_id: agent_name(agent), drain }),
+            Op::DrainAgent { agent, drain } => {
+                Body::DrainAgent(DrainAgent { agent_id: agent_name(agent), drain, is_lasting: false })
+            }
             Op::DrainNode { node, drain } => Self::drain_node_body(node, drain),
             Op::Member { verb, node, other, role, raft_id } => self.member_body(verb, node, other, role, raft_id),
             Op::Assign { task, agent, stale } => self.assign_body(task, agent, stale),

@@ -103,6 +103,7 @@ impl History {
             position: row.conflict_position,
             winner: if itself { id } else { holder }.to_vec(),
             loser,
+            preview: None,
         })
     }
 

@@ -36,8 +36,12 @@ impl Scenario {
             }
             "leave" => Body::LeaveAgent(LeaveAgent { agent_id: words.at(1).into() }),
             "reset" => Body::ResetAgent(ResetAgent { agent_id: words.at(1).into() }),
-            // Syntax: `drain AGENT` or `resume AGENT`
-            verb @ ("drain" | "resume") => Body::DrainAgent(DrainAgent { agent_id: words.at(1).into(), drain: verb == "drain" }),
+            // Syntax: `drain AGENT [lasting]` or `resume AGENT`
+            verb @ ("drain" | "resume") => Body::DrainAgent(DrainAgent {
+                agent_id: words.at(1).into(),
+                drain: verb == "drain",
+                is_lasting: words.flag("lasting"),
+            }),
             // Syntax: `drain-node NODE [ms=]` or `resume-node NODE`
             verb @ ("drain-node" | "resume-node") => Body::DrainNode(DrainNode {
                 node_id: words.at(1).into(),

@@ -212,6 +212,7 @@ impl Scenario {
                     position,
                     winner: winner.to_vec(),
                     loser,
+                    preview: None,
                 })
             }
             // Syntax: `cancel TASK [kill] [grace_ms=]`
@@ -233,6 +234,7 @@ impl Scenario {
                 limits: budgets::amounts(words.options.get("limits").copied().unwrap_or_default()),
                 from_step: words.number("from").unwrap_or(0) as u32,
                 replacement: replacement(words),
+                preview: None,
             }),
             "delete-task" => Body::DeleteTask(DeleteTask { task_id: self.task(words.at(1)).to_vec() }),
             // Syntax: `offer TASK deadline_ms=`
