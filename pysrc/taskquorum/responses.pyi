@@ -13,8 +13,11 @@ class Agent(TypedDict):
     node_id: str | Any
     agent_epoch: int
     status: Literal["cordoned", "draining", "left", "lost", "suspect", "up"]
+    stays_drained: bool
+    node_is_draining: bool
     capabilities: dict[str, float]
     resources: dict[str, int]
+    used: dict[str, int]
     labels: dict[str, str]
     task_types: list[str]
     version: str | Any
@@ -40,8 +43,11 @@ class AgentLearned(TypedDict):
     node_id: str | Any
     agent_epoch: int
     status: Literal["cordoned", "draining", "left", "lost", "suspect", "up"]
+    stays_drained: bool
+    node_is_draining: bool
     capabilities: dict[str, float]
     resources: dict[str, int]
+    used: dict[str, int]
     labels: dict[str, str]
     task_types: list[str]
     version: str | Any
@@ -225,6 +231,8 @@ class Child(TypedDict):
     warnings: NotRequired[list[TaskWarning | Any]]
     cancel_requested: NotRequired[bool]
     forked_from: NotRequired[str]
+    failed_on: NotRequired[str]
+    awaited_by: NotRequired[dict[str, Any]]
     steps: NotRequired[StepSummary]
     result: NotRequired[Any]
     reads: NotRequired[list[str]]
@@ -251,6 +259,12 @@ class Child(TypedDict):
     task_data_href: NotRequired[str]
     href: NotRequired[str]
 
+class ClaimingTask(TypedDict):
+    task_id: str
+    task_name: str | Any
+    task_type: str
+    status: str
+
 class ClassLearned(TypedDict):
     task_type: str
     capabilities: dict[str, float]
@@ -258,6 +272,19 @@ class ClassLearned(TypedDict):
     outcomes: int
     p50_ms: float | Any
     p90_ms: float | Any
+
+class ClusterAlert(TypedDict):
+    name: str
+    severity: str
+    since: str
+    summary: str
+    value: NotRequired[float | Any]
+    threshold: NotRequired[float | Any]
+    node_id: NotRequired[str | Any]
+
+class ClusterAlerts(TypedDict):
+    items: list[ClusterAlert | Any]
+    unreachable: dict[str, str]
 
 class ClusterStatus(TypedDict):
     cluster_id: str | Any
@@ -322,6 +349,7 @@ class Conflict(TypedDict):
     resolved: bool
     at: str
     revision: int
+    holder: NotRequired[ClaimingTask | Any]
 
 class ConflictRule(TypedDict):
     rule: NotRequired[Literal["negotiate", "priority", "reject", "rollback_retry", "timestamp", "wait"]]
@@ -337,6 +365,7 @@ class Constraint(TypedDict):
     task_id: NotRequired[str]
     status: NotRequired[str]
     detail: NotRequired[str]
+    holder: NotRequired[dict[str, str | Any] | Any]
 
 class CustomersSpending(TypedDict):
     current: PeriodSpending
@@ -474,6 +503,7 @@ class GraphNode(TypedDict):
     awaits_signal: NotRequired[bool]
     reused_from: NotRequired[str]
     awaits_equal: NotRequired[bool]
+    failed_on: NotRequired[str]
 
 class HeldTask(TypedDict):
     task_id: str
@@ -493,6 +523,8 @@ class HeldTask(TypedDict):
         "skipped",
         "cancelled",
     ]
+    task_name: str | Any
+    task_type: str
 
 class Inbox(TypedDict):
     questions: list[InboxQuestion | Any]
@@ -546,6 +578,7 @@ class Learned(TypedDict):
     load: dict[str, float]
     suspected: bool
     classes: list[ClassLearned | Any]
+    paused_task_types: list[str]
 
 class LeaseShown(TypedDict):
     id: str
@@ -559,6 +592,7 @@ class Lock(TypedDict):
     tenant: str
     holders: list[LockHolder | Any]
     queue: list[LockWaiting | Any]
+    tasks: dict[str, dict[str, str | Any]]
     revision: int
 
 class LockGranted(TypedDict):
@@ -713,6 +747,8 @@ class Party(TypedDict):
     task_id: str | Any
     epoch: int
     name: str | Any
+    task_name: NotRequired[str | Any]
+    task_type: NotRequired[str]
 
 class Percentiles(TypedDict):
     count: int
@@ -768,6 +804,10 @@ class Preview(TypedDict):
     effects_kept: int
     cost_kept: dict[str, int]
     cost_run_again: dict[str, int]
+    cost_if_unchanged: dict[str, int]
+    tasks: list[PreviewedTask | Any]
+    has_more_tasks: bool
+    preview: str | Any
     revision: int
 
 class PreviewedStep(TypedDict):
@@ -777,8 +817,15 @@ class PreviewedStep(TypedDict):
     n: int
     kind: Literal["child", "effect", "question", "signal", "sleep", "step"] | Any
     status: str
-    action: Literal["keep", "replace", "run_again", "verify"]
+    action: Literal["if_unchanged", "keep", "replace", "run_again", "verify"]
     can_replace: bool
+
+class PreviewedTask(TypedDict):
+    task_id: str
+    task_name: str | Any
+    task_type: str
+    action: Literal["continue", "if_unchanged", "keep", "run_again"]
+    effects: list[str]
 
 class Question(TypedDict):
     name: str
@@ -1001,6 +1048,7 @@ class StepShown(TypedDict):
     rewound: NotRequired[bool]
     question: NotRequired[Question]
     answered_by: NotRequired[dict[str, str | Any]]
+    timed_out: NotRequired[bool]
 
 class StepSummary(TypedDict):
     count: int
@@ -1075,6 +1123,8 @@ class Task(TypedDict):
     warnings: NotRequired[list[TaskWarning | Any]]
     cancel_requested: NotRequired[bool]
     forked_from: NotRequired[str]
+    failed_on: NotRequired[str]
+    awaited_by: NotRequired[dict[str, Any]]
     steps: NotRequired[StepSummary]
     result: NotRequired[Any]
     reads: NotRequired[list[str]]

@@ -431,6 +431,12 @@ class FakeNative:
     def conflicts(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
         return self._page(query, "Conflict")
 
+    def claims(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
+        return self._page(query, "Claim")
+
+    def recent_runs(self, tenant: str, name: str) -> tuple[int, bytes | None]:
+        return 1, None
+
     def audits(self, query: bytes) -> tuple[int, bytes, str | None, int | None]:
         return self._page(query, "Audit")
 

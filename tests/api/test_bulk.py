@@ -13,7 +13,7 @@ IDS = [f"0193e5a0-0000-7000-8000-{number:012}" for number in range(7)]
 @pytest.fixture
 def stored(api: Api) -> Api:
     """Provides an API with five running and two ready tasks, listed in pages of three."""
-    tasks = [{"id": task_id, "status": "running" if at < 5 else "ready"} for at, task_id in enumerate(IDS)]
+    tasks = [{"id": task_id, "status": "running" if at < 5 else "ready", "parent": None} for at, task_id in enumerate(IDS)]
 
     def page(query: bytes) -> tuple[int, bytes, str | None, int | None]:
         asked = json.loads(query)

@@ -134,7 +134,7 @@ async def test_an_invalid_value_is_quoted_with_the_rule(api: Api, fields: dict[s
         ("application/x-www-form-urlencoded", b'{"task_type": "t"}', 415, "With curl, add -H 'Content-Type: application/json'"),
         ("application/x-www-form-urlencoded", b"task_type=t", 415, "Send the body as JSON instead of a form"),
         ("application/json", b"task_type=t&priority=1", 400, "the body is form-encoded, but it must be JSON"),
-        ("application/json", b"{'task_type': 't'}", 400, "double quotes"),
+        ("application/json", b"{'task_type': 't'}", 400, "object keys must be strings"),
         ("application/json", b"task.json", 400, "use -d @task.json"),
     ],
 )

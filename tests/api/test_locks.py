@@ -135,4 +135,4 @@ async def test_locks_can_be_read_and_listed(api: Api) -> None:
     assert (await api.call("GET", "/locks/door?tenant=t")).json["tenant"] == "t"
     listed = await api.call("GET", "/locks?limit=2")
     assert (len(listed.json["items"]), listed.json["next_cursor"], listed.json["revision"]) == (1, "next", 9)
-    assert api.native.queries[-1] == {"tenant": "default", "limit": 2, "count": False}
+    assert api.native.queries[-1] == {"tenant": "default", "prefix": "", "limit": 2, "count": False}

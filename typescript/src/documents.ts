@@ -91,7 +91,7 @@ export class Schedules extends Documents<wire.Schedule, wire.ScheduleShown> {
     return this.send("run", { method: "POST", path: path`/${name}/run`, isSafe: true }, { signal }, { id: newId(), due_at });
   }
 
-  /** Returns the tasks of the last 20 due times, newest first. */
+  /** Returns the schedule's last 20 tasks, newest first. */
   async runs(name: string, options: Abortable = {}): Promise<wire.ScheduleRun[]> {
     const { items } = await this.send<wire.ScheduleRuns>("runs", { method: "GET", path: path`/${name}/runs` }, options);
     return items;

@@ -362,6 +362,10 @@ export interface components {
             /** @description The task was cancelled while it was suspended, and gets a last attempt to clean up. */
             cancel_requested?: boolean;
             forked_from?: string;
+            /** @description For a failed or parked task, the agent that reported the failure. */
+            failed_on?: string;
+            /** @description The `task_id`, and the step's `name`, `key` and `n`, of the call that awaited the task. A task of a graph has it once the awaited graph has failed or been cancelled. After its end, such a task runs again only through a retry of that caller. */
+            awaited_by?: Record<string, unknown>;
             steps?: components["schemas"]["StepSummary"];
             /** @default null */
             result?: unknown;
@@ -1008,6 +1012,8 @@ export interface components {
             max_cost?: number | {
                 [key: string]: number | (number | string);
             } | string;
+            /** @default null */
+            preview?: string | null;
         };
         /**
          * RetryPolicy
@@ -1065,7 +1071,7 @@ export interface components {
         };
         /**
          * ScheduleRuns
-         * @description The tasks of a schedule's last 20 due times, newest first. Skipped runs and deleted tasks are left out.
+         * @description A schedule's last 20 tasks, newest first, including extra runs. Deleted tasks are left out.
          */
         ScheduleRuns: {
             items: components["schemas"]["ScheduleRun"][];
@@ -1384,6 +1390,8 @@ export interface components {
             answered_by?: {
                 [key: string]: string | null;
             };
+            /** @description True if nobody answered before the deadline, so that the result is the question's `otherwise`. */
+            timed_out?: boolean;
         };
         /**
          * StepSummary
@@ -1534,6 +1542,10 @@ export interface components {
             /** @description The task was cancelled while it was suspended, and gets a last attempt to clean up. */
             cancel_requested?: boolean;
             forked_from?: string;
+            /** @description For a failed or parked task, the agent that reported the failure. */
+            failed_on?: string;
+            /** @description The `task_id`, and the step's `name`, `key` and `n`, of the call that awaited the task. A task of a graph has it once the awaited graph has failed or been cancelled. After its end, such a task runs again only through a retry of that caller. */
+            awaited_by?: Record<string, unknown>;
             steps?: components["schemas"]["StepSummary"];
             /** @default null */
             result?: unknown;

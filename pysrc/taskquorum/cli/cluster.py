@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, Literal
@@ -21,7 +22,7 @@ from taskquorum.cli.output import (
 )
 from taskquorum.cli.restore import confirm_restore
 from taskquorum.client.sync_client import Client
-from taskquorum.errors import NotFoundError
+from taskquorum.errors import ForbiddenError, NotFoundError
 
 app = typer.Typer(help="Show the cluster's status, and add, remove or drain nodes.", no_args_is_help=True)
 NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="The node's id.")]
@@ -36,7 +37,10 @@ def status(server: ServerOption = SERVER, json: JsonOption = False) -> None:
     Exits with 1 if there is no leader or no quorum.
     """
     with Client(server) as client:
-        answer = client.cluster_status()
+        answer: dict[str, Any] = dict(client.cluster_status())
+        # A token for one tenant sees only this node's alerts.
+        with contextlib.suppress(ForbiddenError, NotFoundError):
+            answer["alerts"] = client.alerts()["items"]
     if json:
         print_json(answer)
     elif on_terminal():
@@ -71,7 +75,8 @@ def _print_summary(cluster: Mapping[str, Any]) -> None:
         }
     )
     for alert in cluster.get("alerts") or ():
-        print_line(f"Alert {alert['name']} ({alert['severity']}): {alert['summary']}")
+        where = f" on {alert['node_id']}" if alert.get("node_id") else ""
+        print_line(f"Alert {alert['name']}{where} ({alert['severity']}): {alert['summary']}")
     for node in cluster.get("nodes") or ():
         if node.get("lagging"):
             print_line(f"{node['node_id']} lags, because {node['lagging']}.")

@@ -290,7 +290,7 @@ def run(
 
 @schedules.command()
 def runs(name: NameArgument, server: ServerOption = SERVER, json: JsonOption = False) -> None:
-    """List the tasks of a schedule's last 20 due times, newest first."""
+    """List a schedule's last 20 tasks, newest first."""
     with Client(server) as client:
         items = client.schedule_runs(name)
     if json:

@@ -27,6 +27,8 @@ _ACTIONS: Final = {
     "keep": "kept",
     "run_again": "runs again",
     "replace": "result replaced",
+    "if_unchanged": "runs again if its arguments change",
+    "continue": "continues from its steps",
     "verify": "runs again unless verify= or a person confirms that it happened",
 }
 _FROM_STEP: Final = "The number of the first step to run again, as `steps` shows it. Effects are not repeated."
@@ -75,7 +77,8 @@ def retry(
     with Client(server) as client:
         task_id = whole_id(client, task_id)
         if dry_run:
-            _print_preview(client.preview_retry(task_id, from_step=from_step, replace=result is not None), json)
+            preview = client.preview_retry(task_id, from_step=from_step, replace=result is not None, new_data=data is not None)
+            _print_preview(preview, json)
         else:
             _print_done(
                 client.retry(task_id, data=value, budget=limits, from_step=from_step, max_cost=most, result=replaced), json
@@ -102,7 +105,8 @@ def fork(
     with Client(server) as client:
         task_id = whole_id(client, task_id)
         if dry_run:
-            _print_preview(client.preview_retry(task_id, from_step=from_step, fork=True, replace=result is not None), json)
+            changes = {"replace": result is not None, "new_data": data is not None}
+            _print_preview(client.preview_retry(task_id, from_step=from_step, fork=True, **changes), json)
         else:
             _print_done(client.fork(task_id, from_step=from_step, data=value, result=replaced), json)
 
@@ -127,5 +131,11 @@ def _print_preview(preview: Mapping[str, Any], json: bool) -> None:
     rows = [[one["number"], step_name(one), one["kind"], one["status"], _ACTIONS[one["action"]]] for one in preview["steps"]]
     if rows:
         print_rows(["number", "step", "kind", "status", "action"], rows)
+    others = [
+        [one["task_id"], one["task_name"] or one["task_type"], _ACTIONS[one["action"]], ", ".join(one["effects"])]
+        for one in preview.get("tasks", ())
+    ]
+    if others:
+        print_rows(["task", "name", "action", "effects"], others)
     effects = f"effects among them: {preview['effects_run_again']}"
     say(f"nothing was changed. Steps that would be kept: {preview['kept']}. To run again: {preview['run_again']} ({effects})")

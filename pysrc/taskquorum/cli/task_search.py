@@ -13,6 +13,7 @@ from typing import Annotated, Any, Final, Literal
 import typer
 
 from taskquorum.cli.output import print_fields, print_json, say
+from taskquorum.client.search import BulkResult
 from taskquorum.client.sync_client import Client
 
 ERRORS_SHOWN_MAX: Final = 20
@@ -95,16 +96,18 @@ def change_all(
     """Counts the matching tasks, asks for confirmation, and retries or cancels them. Exits with 1 if some were not changed."""
     with Client(server) as client:
         change = client.retry_many if action == "retry" else client.cancel_many
-        result = change(dry_run=True, **filters)
-        if result.matched and not dry_run:
-            if not yes:
-                _confirm(action, f"{'at least ' * result.more}{result.matched:,} task{'s' * (result.matched != 1)}")
+        result = change(dry_run=dry_run or not yes, **filters)
+        if result.matched and not dry_run and not yes and result.ids != []:
+            _confirm(action, _describe(result))
             counted: dict[str, Any] = {**filters, "created_before": result.created_before}
-            result = change(**counted)
+            changed = change(ids=result.ids, **counted)
+            is_cut = result.ids is not None and len(result.ids) + len(result.errors) < result.matched
+            errors = {**result.errors, **changed.errors}
+            result = BulkResult(changed.matched + len(result.errors), changed.done, errors, changed.more or is_cut)
     counts = {"matched": result.matched, "done": result.done}
     if json:
-        errors = {task_id: {"code": error.code, "detail": error.detail} for task_id, error in result.errors.items()}
-        print_json({"action": action, "dry_run": dry_run, **counts, "more": result.more, "errors": errors})
+        shown = {task_id: {"code": error.code, "detail": error.detail} for task_id, error in result.errors.items()}
+        print_json({"action": action, "dry_run": dry_run, **counts, "more": result.more, "errors": shown})
     else:
         print_fields({"matched": result.matched} if dry_run else counts)
         for task_id, error in list(result.errors.items())[:ERRORS_SHOWN_MAX]:
@@ -112,9 +115,15 @@ def change_all(
         if len(result.errors) > ERRORS_SHOWN_MAX:
             say(f"{len(result.errors) - ERRORS_SHOWN_MAX:,} more tasks were rejected. --json lists all of them")
     if result.more:
-        say("more tasks may match. Run the command again, or use a token with the `read` scope to cover all of them at once")
+        say("more tasks may match. Run the command again, or add --yes with a token that has the `read` scope to cover all")
     if not dry_run and (result.more or result.done < result.matched):
         raise typer.Exit(1)
+
+
+def _describe(preview: BulkResult) -> str:
+    count = preview.matched if preview.ids is None else len(preview.ids)
+    others = f" of the {preview.matched:,} that match" if count < preview.matched else ""
+    return f"{'at least ' * preview.more}{count:,} task{'s' * (count != 1)}{others}"
 
 
 def _confirm(action: str, tasks: str) -> None:

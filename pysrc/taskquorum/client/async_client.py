@@ -564,10 +564,17 @@ class AsyncClient(
         body: responses.AgentLearned = (await self.link.call("GET", f"/agents/{segment(agent_id)}")).body
         return body
 
-    async def drain_agent(self, agent_id: str, *, drain: bool = True) -> responses.AgentState:
-        """Stops assigning tasks to an agent, which still finishes the tasks that it has. Pass `drain=False` to undo this."""
-        method = "POST" if drain else "DELETE"
-        answer = await self.link.call(method, f"/agents/{segment(agent_id)}/drain", safe=True)
+    async def drain_agent(self, agent_id: str, *, drain: bool = True, lasting: bool = True) -> responses.AgentState:
+        """Stops assigning tasks to an agent, which still finishes the tasks that it has.
+
+        Args:
+            agent_id: The agent's id.
+            drain: False ends the drain.
+            lasting: Whether the drain also holds for later processes with this id.
+        """
+        path = f"/agents/{segment(agent_id)}/drain"
+        body = {"lasting": True} if drain and lasting else None
+        answer = await self.link.call("POST" if drain else "DELETE", path, json=body, safe=True)
         return cast("responses.AgentState", dict(answer.body or {}))
 
     async def remove_agent(self, agent_id: str) -> None:

@@ -176,6 +176,10 @@ class OperatorCalls(ClientBase):
         """Returns the cluster's status as the responding node sees it, without waiting for a leader. Unknown values are None."""
         return cast("responses.ClusterStatus", await self._get("/cluster/status"))
 
+    async def alerts(self) -> responses.ClusterAlerts:
+        """Returns the alerts of all nodes in `items`, each with its `node_id`, and the nodes that are `unreachable`."""
+        return cast("responses.ClusterAlerts", await self._get("/cluster/alerts"))
+
     async def nodes(self) -> Sequence[responses.Node]:
         """Returns the cluster's nodes, each with its role, status, replication lag and load."""
         nodes: Sequence[responses.Node] = (await self._get("/cluster/nodes"))["nodes"]

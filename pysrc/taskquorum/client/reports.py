@@ -23,7 +23,7 @@ class ReportCalls(ClientBase):
         return body
 
     async def schedule_runs(self, name: str, *, tenant: str | None = None) -> Sequence[responses.ScheduleRun]:
-        """Returns the tasks of a schedule's last 20 due times, newest first.
+        """Returns a schedule's last 20 tasks, newest first.
 
         Returns:
             One dict for each task, with its `id`, `status`, `created_at`, `completed_at` and `error`.

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any, TypedDict, Unpack
+from itertools import batched
+from typing import Any, Final, TypedDict, Unpack
 
 import orjson
 
@@ -15,6 +16,8 @@ from taskquorum.client.task import TaskState
 from taskquorum.client.transport import parse_problem
 from taskquorum.common.protocol import BATCH_ITEMS_MAX, LIST_LIMIT_MAX
 from taskquorum.errors import ProblemError
+
+LISTED_PAGES_MAX: Final = 50
 
 
 class TaskFilter(TypedDict, total=False):
@@ -65,11 +68,13 @@ class BulkResult:
     done: int
     """The number of tasks that were retried or cancelled. It is 0 in a dry run."""
     errors: Mapping[str, ProblemError]
-    """The reason for each task whose retry or cancellation was rejected, by id."""
+    """The reason for each task whose retry or cancellation was or would be rejected, by id."""
     more: bool = False
     """True if more tasks may match. This happens only with a token that lacks the `read` scope, which makes one request."""
     created_before: str | None = None
     """After a dry run, pass this as a filter to exclude tasks that were submitted since. It is None if nothing matched."""
+    ids: Sequence[str] | None = None
+    """After a dry run, the newest 50,000 tasks that would be changed. It is None if the token lacks the `read` scope."""
 
 
 class SearchCalls(ClientBase):
@@ -105,23 +110,29 @@ class SearchCalls(ClientBase):
                 group["last_created_at"] = max(group["last_created_at"], item["last_created_at"])
         return sorted(groups.values(), key=lambda group: -group["count"])
 
-    async def retry_many(self, *, dry_run: bool = False, **filters: Unpack[TaskFilter]) -> BulkResult:
+    async def retry_many(
+        self, *, dry_run: bool = False, ids: Sequence[str] | None = None, **filters: Unpack[TaskFilter]
+    ) -> BulkResult:
         """Retries all failed and parked tasks that match the filters, as `retry` does for one task.
 
         Args:
-            dry_run: Only count the tasks.
+            dry_run: Only count and list the tasks.
+            ids: The `ids` of a dry run. Only these tasks are changed, and only if they still match.
             **filters: See `TaskFilter`. At least one filter other than `top_level` is required.
         """
-        return await self._change_all("retry", dry_run, filters)
+        return await self._change_all("retry", dry_run, ids, filters)
 
-    async def cancel_many(self, *, dry_run: bool = False, **filters: Unpack[TaskFilter]) -> BulkResult:
+    async def cancel_many(
+        self, *, dry_run: bool = False, ids: Sequence[str] | None = None, **filters: Unpack[TaskFilter]
+    ) -> BulkResult:
         """Cancels all unfinished tasks that match the filters, as `cancel` does for one task.
 
         Args:
-            dry_run: Only count the tasks.
+            dry_run: Only count and list the tasks.
+            ids: The `ids` of a dry run. Only these tasks are changed, and only if they still match.
             **filters: See `TaskFilter`. At least one filter other than `top_level` is required.
         """
-        return await self._change_all("cancel", dry_run, filters)
+        return await self._change_all("cancel", dry_run, ids, filters)
 
     async def _pages(self, path: str, filters: Mapping[str, Any], params: dict[str, str]) -> AsyncIterator[Mapping[str, Any]]:
         params |= filter_params(filters) | self._tenant_params(None)
@@ -132,30 +143,47 @@ class SearchCalls(ClientBase):
                 return
             params["cursor"] = body["next_cursor"]
 
-    async def _change_all(self, action: str, dry_run: bool, filters: Mapping[str, Any]) -> BulkResult:
+    async def _change_all(self, action: str, dry_run: bool, ids: Sequence[str] | None, filters: Mapping[str, Any]) -> BulkResult:
         for name, value in filters.items():
             if value is None:
                 # Ignoring the filter would change more tasks than the caller meant.
                 raise TypeError(f"the filter {name} is None. Give it a value, or leave it out")
-        body = {"action": action, "filter": _wire(filters), "limit": BATCH_ITEMS_MAX, "dry_run": dry_run, "count": dry_run}
-        matched = 0
-        done = 0
-        errors = {}
-        before = ""
-        while True:
-            # Sending a retry twice could rerun tasks that have failed again in between.
-            answer = await self._post("/tasks/bulk", self._with_tenant(body), safe=dry_run or action == "cancel")
-            matched = matched + answer["matched"]
-            done = done + answer["done"]
-            before = max(
-                before, answer["created_before"] or "", key=lambda text: datetime.fromisoformat(text or "1970-01-01T00Z")
-            )
-            for item in answer["items"]:
-                if "error" in item:
-                    errors[item["id"]] = parse_problem(item["error"]["status"], orjson.dumps(item["error"]), None)
-            if answer["next_cursor"] is None:
-                return BulkResult(matched, done, errors, answer["more"], before or None)
-            body["cursor"] = answer["next_cursor"]
+        body = self._with_tenant({"action": action, "filter": _wire(filters), "limit": BATCH_ITEMS_MAX, "dry_run": dry_run})
+        if ids is not None:
+            # The oldest go first, because a graph would fail if its children were cancelled before it.
+            batches = reversed(list(batched(ids, BATCH_ITEMS_MAX, strict=False)))
+            return _total([await self._bulk({**body, "ids": batch}) for batch in batches])
+        answers = await self._bulk_pages({**body, "count": dry_run})
+        if not dry_run:
+            return _total(answers)
+        listed = await self._bulk_pages(body, LISTED_PAGES_MAX)
+        items = [item for answer in listed for item in answer["items"]]
+        may_list = bool(items) or not listed[0]["matched"]
+        changeable = [item["id"] for item in items if "error" not in item]
+        return replace(_total(answers), errors=_total(listed).errors, ids=changeable if may_list else None)
+
+    async def _bulk(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        # Sending a retry twice could rerun tasks that have failed again in between.
+        answer: Mapping[str, Any] = await self._post("/tasks/bulk", body, safe=body["dry_run"] or body["action"] == "cancel")
+        return answer
+
+    async def _bulk_pages(self, body: Mapping[str, Any], pages_max: int | None = None) -> Sequence[Mapping[str, Any]]:
+        answers = [await self._bulk(body)]
+        while answers[-1]["next_cursor"] is not None and len(answers) != pages_max:
+            answers.append(await self._bulk({**body, "cursor": answers[-1]["next_cursor"]}))
+        return answers
+
+
+def _total(answers: Sequence[Mapping[str, Any]]) -> BulkResult:
+    rejected = [item for answer in answers for item in answer["items"] if "error" in item]
+    times = [answer["created_before"] for answer in answers if answer["created_before"]]
+    return BulkResult(
+        matched=sum(answer["matched"] for answer in answers),
+        done=sum(answer["done"] for answer in answers),
+        errors={item["id"]: parse_problem(item["error"]["status"], orjson.dumps(item["error"]), None) for item in rejected},
+        more=bool(answers) and answers[-1]["more"],
+        created_before=max(times, key=datetime.fromisoformat, default=None),
+    )
 
 
 def filter_params(filters: Mapping[str, Any]) -> dict[str, str]:

@@ -137,7 +137,7 @@ class StepCalls(ClientBase):
         return cast("responses.Retried", answer.body or {})
 
     async def preview_retry(
-        self, task_id: str, *, from_step: int | None = None, fork: bool = False, replace: bool = False
+        self, task_id: str, *, from_step: int | None = None, fork: bool = False, replace: bool = False, new_data: bool = False
     ) -> responses.Preview:
         """Shows what `retry` or `fork` would do with each recorded step. Nothing is changed.
 
@@ -146,16 +146,18 @@ class StepCalls(ClientBase):
             from_step: The `number` of the step from which the task would run again.
             fork: Whether to preview `fork` instead of `retry`.
             replace: Whether the step's result would be replaced.
+            new_data: Whether the task's data would be replaced.
 
         Returns:
-            `steps`, each with the `action` `keep`, `run_again`, `replace` or `verify`, and the totals `kept`, `run_again`,
-            `effects_run_again`, `effects_kept`, `cost_kept` and `cost_run_again`.
+            `steps`, each with the `action` `keep`, `run_again`, `replace`, `verify` or `if_unchanged`, the children and
+            dependents in `tasks`, and the totals `kept`, `run_again`, `effects_run_again`, `effects_kept`, `cost_kept`,
+            `cost_run_again` and `cost_if_unchanged`.
 
         Raises:
             ConflictError: The task cannot be retried in its current status.
             InvalidError: The task has no step with that number, or the step's result cannot be replaced.
         """
-        params = {name: "true" for name, is_set in (("fork", fork), ("replace", replace)) if is_set}
+        params = {name: "true" for name, is_set in (("fork", fork), ("replace", replace), ("new_data", new_data)) if is_set}
         params |= {} if from_step is None else {"from_step": str(from_step)}
         return cast(
             "responses.Preview",

@@ -442,7 +442,7 @@ class Client(SyncBase):
         return self._run(self.aio.fork(task_id, from_step=from_step, data=data, idempotency_key=idempotency_key, result=result))
 
     def preview_retry(
-        self, task_id: str, *, from_step: int | None = None, fork: bool = False, replace: bool = False
+        self, task_id: str, *, from_step: int | None = None, fork: bool = False, replace: bool = False, new_data: bool = False
     ) -> responses.Preview:
         """Shows what `retry` or `fork` would do with each recorded step. Nothing is changed.
 
@@ -451,16 +451,18 @@ class Client(SyncBase):
             from_step: The `number` of the step from which the task would run again.
             fork: Whether to preview `fork` instead of `retry`.
             replace: Whether the step's result would be replaced.
+            new_data: Whether the task's data would be replaced.
 
         Returns:
-            `steps`, each with the `action` `keep`, `run_again`, `replace` or `verify`, and the totals `kept`, `run_again`,
-            `effects_run_again`, `effects_kept`, `cost_kept` and `cost_run_again`.
+            `steps`, each with the `action` `keep`, `run_again`, `replace`, `verify` or `if_unchanged`, the children and
+            dependents in `tasks`, and the totals `kept`, `run_again`, `effects_run_again`, `effects_kept`, `cost_kept`,
+            `cost_run_again` and `cost_if_unchanged`.
 
         Raises:
             ConflictError: The task cannot be retried in its current status.
             InvalidError: The task has no step with that number, or the step's result cannot be replaced.
         """
-        return self._run(self.aio.preview_retry(task_id, from_step=from_step, fork=fork, replace=replace))
+        return self._run(self.aio.preview_retry(task_id, from_step=from_step, fork=fork, replace=replace, new_data=new_data))
 
     def steps(self, task_id: str) -> Sequence[responses.StepShown]:
         """Returns a task's recorded steps in order, each with its `name`, `status`, and `result` or `error`.
@@ -550,23 +552,27 @@ class Client(SyncBase):
         """
         return self._run(self.aio.failures(**filters))
 
-    def retry_many(self, *, dry_run: bool = False, **filters: Unpack[TaskFilter]) -> BulkResult:
+    def retry_many(self, *, dry_run: bool = False, ids: Sequence[str] | None = None, **filters: Unpack[TaskFilter]) -> BulkResult:
         """Retries all failed and parked tasks that match the filters, as `retry` does for one task.
 
         Args:
-            dry_run: Only count the tasks.
+            dry_run: Only count and list the tasks.
+            ids: The `ids` of a dry run. Only these tasks are changed, and only if they still match.
             **filters: See `TaskFilter`. At least one filter other than `top_level` is required.
         """
-        return self._run(self.aio.retry_many(dry_run=dry_run, **filters))
+        return self._run(self.aio.retry_many(dry_run=dry_run, ids=ids, **filters))
 
-    def cancel_many(self, *, dry_run: bool = False, **filters: Unpack[TaskFilter]) -> BulkResult:
+    def cancel_many(
+        self, *, dry_run: bool = False, ids: Sequence[str] | None = None, **filters: Unpack[TaskFilter]
+    ) -> BulkResult:
         """Cancels all unfinished tasks that match the filters, as `cancel` does for one task.
 
         Args:
-            dry_run: Only count the tasks.
+            dry_run: Only count and list the tasks.
+            ids: The `ids` of a dry run. Only these tasks are changed, and only if they still match.
             **filters: See `TaskFilter`. At least one filter other than `top_level` is required.
         """
-        return self._run(self.aio.cancel_many(dry_run=dry_run, **filters))
+        return self._run(self.aio.cancel_many(dry_run=dry_run, ids=ids, **filters))
 
     def document(self, kind: str, name: str = "") -> Mapping[str, Any]:
         """Returns a configuration document.
@@ -708,6 +714,10 @@ class Client(SyncBase):
     def cluster_status(self) -> responses.ClusterStatus:
         """Returns the cluster's status as the responding node sees it, without waiting for a leader. Unknown values are None."""
         return self._run(self.aio.cluster_status())
+
+    def alerts(self) -> responses.ClusterAlerts:
+        """Returns the alerts of all nodes in `items`, each with its `node_id`, and the nodes that are `unreachable`."""
+        return self._run(self.aio.alerts())
 
     def nodes(self) -> Sequence[responses.Node]:
         """Returns the cluster's nodes, each with its role, status, replication lag and load."""
@@ -1070,7 +1080,7 @@ class Client(SyncBase):
         return self._run(self.aio.usage(tenant=tenant))
 
     def schedule_runs(self, name: str, *, tenant: str | None = None) -> Sequence[responses.ScheduleRun]:
-        """Returns the tasks of a schedule's last 20 due times, newest first.
+        """Returns a schedule's last 20 tasks, newest first.
 
         Returns:
             One dict for each task, with its `id`, `status`, `created_at`, `completed_at` and `error`.
@@ -1491,9 +1501,15 @@ class Client(SyncBase):
         """Returns one agent with its capabilities, load and status. Raises NotFoundError if it does not exist."""
         return self._run(self.aio.agent(agent_id))
 
-    def drain_agent(self, agent_id: str, *, drain: bool = True) -> responses.AgentState:
-        """Stops assigning tasks to an agent, which still finishes the tasks that it has. Pass `drain=False` to undo this."""
-        return self._run(self.aio.drain_agent(agent_id, drain=drain))
+    def drain_agent(self, agent_id: str, *, drain: bool = True, lasting: bool = True) -> responses.AgentState:
+        """Stops assigning tasks to an agent, which still finishes the tasks that it has.
+
+        Args:
+            agent_id: The agent's id.
+            drain: False ends the drain.
+            lasting: Whether the drain also holds for later processes with this id.
+        """
+        return self._run(self.aio.drain_agent(agent_id, drain=drain, lasting=lasting))
 
     def remove_agent(self, agent_id: str) -> None:
         """Deregisters an agent. Its tasks return to the queue immediately."""

@@ -135,7 +135,7 @@ def reopens_at_retry(row: Mapping[str, Any], last_called_after: int) -> bool:
     return row["status"] == "failed" and ("kind" not in row or last_called_after < position(row))
 
 
-def _is_done_effect(row: Mapping[str, Any]) -> bool:
+def is_done_effect(row: Mapping[str, Any]) -> bool:
     return row.get("kind") == "effect" and row["status"] == "completed"
 
 
@@ -146,7 +146,7 @@ def can_replace(rows: Rows, entry: EntryId) -> bool:
 
 def replaceable(rows: Rows) -> set[EntryId]:
     """Returns all entries whose results can be replaced."""
-    done = with_nested(rows, (entry for entry, row in rows.items() if _is_done_effect(row)))
+    done = with_nested(rows, (entry for entry, row in rows.items() if is_done_effect(row)))
     return {
         entry
         for entry, row in rows.items()
@@ -177,7 +177,7 @@ def actions(rows: Rows, undone: set[EntryId], *, has_returned: bool, keeps_waits
     found: dict[EntryId, Action] = {}
     for entry, row in rows.items():
         if entry in undone or reopens_at_retry(row, last_called_after):
-            is_kept = row["status"] == "completed" and (entry not in undone or _is_done_effect(row))
+            is_kept = row["status"] == "completed" and (entry not in undone or is_done_effect(row))
         else:
             is_waiting = row["status"] == "sleeping" or (keeps_waits and row["status"] in ("called", "asked"))
             is_kept = is_waiting or row["status"] in OUTCOMES or "cancelled_after" in row

@@ -102,7 +102,7 @@ class PoolLoop:
             while own and time.monotonic() < deadline:
                 held = self._client.demand(self.file.task_types, **self._description(), pool=self.file.name)["pool_agents"]
                 for agent_id in (new := own.intersection(held) - drained):
-                    self._client.drain_agent(agent_id)
+                    self._client.drain_agent(agent_id, lasting=False)
                 if not new and not any(map(held.get, own)):
                     return
                 drained |= new
@@ -188,7 +188,7 @@ class PoolLoop:
         for job in plan.drain:
             agent_id = job.tags["agent"]
             try:
-                self._client.drain_agent(agent_id)
+                self._client.drain_agent(agent_id, lasting=False)
             except NotFoundError:
                 log.warning("cannot drain %s, so it is stopped when it is idle. Give the pool its agents' token", agent_id)
             self._agents[agent_id] = {**self._agents[agent_id], "status": "draining"}

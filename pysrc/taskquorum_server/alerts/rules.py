@@ -492,8 +492,8 @@ class Alerts:
 
         asking = sample.budget_questions
         text = (
-            f"{asking} exhausted {'budget is' if asking == 1 else 'budgets are'} waiting for an answer. Find the names in "
-            "the node's log, then run `taskquorum budget answer`."
+            f"{asking} exhausted {'budget is' if asking == 1 else 'budgets are'} waiting for an answer. Answer in the "
+            "dashboard's inbox, or with `taskquorum budget answer`. The node's log has the budgets and their tenants."
         )
         yield BUDGET_QUESTIONS, _Finding(asking > 0, asking, 0, text)
 

@@ -197,6 +197,8 @@ class Room:
         self._refused_at = self._clock()
         short = "this node" if reading.capacity == reading.own_capacity else "another node of the cluster"
         advice = "Retry when more tasks have finished, or raise the memory of the nodes (memory_bytes)"
+        if reading.capacity != reading.own_capacity:
+            advice += ". The alert memory_full in `taskquorum cluster status` names the node"
         if reading.backlog < reading.capacity:
             advice = f"A request with fewer tasks may still fit. {advice}"
         return StorageFullError(

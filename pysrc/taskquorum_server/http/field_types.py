@@ -60,3 +60,13 @@ class EmptyBody(Struct, forbid_unknown_fields=True):
 
 class DocumentDeleted(Struct):
     revision: int
+
+
+PreviewMark = Annotated[
+    str,
+    Meta(
+        min_length=1,
+        max_length=64,
+        description="The `preview` of a preview. The request then fails with 412 unless it still does what that showed.",
+    ),
+]

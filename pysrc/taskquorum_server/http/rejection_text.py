@@ -11,6 +11,9 @@ from itertools import takewhile
 
 # Maps the code of each `codec::Reason` to its message, which refers to the arguments as `{0}`, `{1}` and so on.
 REASONS: dict[str, str] = {
+    "preview_outdated": (
+        "nothing was changed, because the request would no longer do what its preview showed. Get a new preview and check it."
+    ),
     "tenant_signals": (
         "the signal was not queued, because the tenant's checkpoints and queued signals would exceed its max_bytes of {0}. "
         "Raise that limit, or send the signal when the task waits for it."

@@ -42,6 +42,9 @@ def learned(agent_id: str) -> Callable[[Policy, int], dict[str, Any] | None]:
             "load": dict(zip(("cpu", "memory", "network"), (a.load[row] / k.SCALE).round(4).tolist(), strict=True)),
             "suspected": bool(fleet.failure_detector.suspected(now_us)[row]),
             "classes": _classes(policy, row),
+            "paused_task_types": sorted(
+                {fleet.kind_names[kind] for kind, at, _, tenant in fleet.match.records.tolist() if at == row and tenant}
+            ),
         }
 
     return answer
@@ -65,7 +68,7 @@ def _classes(policy: Policy, agent: int) -> list[dict[str, Any]]:
             "capabilities": {name: least / k.SCALE for name, least, _ in spec.capabilities},
             "success": round((1 + good) / (2 + good + bad), 4),
             "outcomes": int(good + bad),
-            "p50_ms": None if p50 is None else round(p50 * slower, 1),
-            "p90_ms": None if p90 is None else round(p90 * slower, 1),
+            "p50_ms": None if p50 is None or not good else round(p50 * slower, 1),
+            "p90_ms": None if p90 is None or not good else round(p90 * slower, 1),
         })  # fmt: skip
     return sorted(found, key=lambda one: -one["outcomes"])[:_SHOWN_MAX]

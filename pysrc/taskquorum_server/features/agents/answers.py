@@ -144,6 +144,8 @@ class StoppedAnswer(Struct):
 
 class HeldTask(HeldAnswer):
     status: TaskStatus
+    task_name: str | None
+    task_type: str
 
 
 class Agent(Struct):
@@ -152,8 +154,14 @@ class Agent(Struct):
     agent_epoch: int
     status: Literal["up", "suspect", "cordoned", "draining", "lost", "left"]
     """The agent's status. `suspect` appears only when a single agent is read from the leader."""
+    stays_drained: bool
+    """True if the agent is drained again whenever it registers, until somebody ends the drain."""
+    node_is_draining: bool
+    """True if the agent gets no new tasks because its node is being drained."""
     capabilities: dict[str, float]
     resources: dict[str, int]
+    used: dict[str, int]
+    """The amounts of `resources` that the tasks in `held` take."""
     labels: dict[str, str]
     task_types: list[str]
     version: str | None
@@ -199,6 +207,8 @@ class Learned(Struct):
     suspected: bool
     """True if the agent's heartbeat is unusually late. The agent gets no new tasks until its next heartbeat arrives."""
     classes: list[ClassLearned]
+    paused_task_types: list[str]
+    """The task types that the agent keeps failing. For up to a minute, it gets them only if no other agent can run them."""
 
 
 class AgentLearned(Agent):

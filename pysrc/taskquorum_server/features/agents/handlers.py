@@ -17,6 +17,7 @@ from taskquorum_server.auth import tenancy
 from taskquorum_server.features.agents.commands import complete_command, fail_command, progress_command
 from taskquorum_server.features.agents.registration import unknown_agent
 from taskquorum_server.features.agents.schema import (
+    AgentDrainBody,
     CompleteBody,
     FailBody,
     ProgressBody,
@@ -37,6 +38,7 @@ from taskquorum_server.scheduling.policy_queries import PolicyQueries
 _start: Final = msgspec.json.Decoder(StartBody)
 _progress: Final = msgspec.json.Decoder(ProgressBody)
 _complete: Final = msgspec.json.Decoder(CompleteBody)
+_drain: Final = msgspec.json.Decoder(AgentDrainBody)
 _fail: Final = msgspec.json.Decoder(FailBody)
 _stopped: Final = msgspec.json.Decoder(StoppedBody)
 _empty: Final = msgspec.json.Decoder(EmptyBody)
@@ -156,8 +158,8 @@ def leave(call: Call) -> None:
 
 def drain(call: Call) -> None:
     agent_id = call.name("id")
-    call.decode(_empty)
-    _change_status(call, agent_id, "draining", cmd.DrainAgent(agent_id, drain=True))
+    command = cmd.DrainAgent(agent_id, drain=True, is_lasting=call.decode(_drain).lasting)
+    _change_status(call, agent_id, "draining", command)
 
 
 def reset(call: Call) -> None:

@@ -81,7 +81,7 @@ ROUTES: Final = (
     ),
     route(
         "drain_agent", "POST", "/agents/{id}/drain", handlers.drain, "Drain an agent so that it gets no new tasks", "agents",
-        {200: answers.AgentState}, body=EmptyBody, permission=own_tenant("work", "operate"),
+        {200: answers.AgentState}, body=schema.AgentDrainBody, permission=own_tenant("work", "operate"),
     ),
     route(
         "reset_agent", "POST", "/agents/{id}/reset", handlers.reset, "Reset the scheduler's estimates for an agent", "agents",

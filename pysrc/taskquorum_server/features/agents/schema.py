@@ -191,3 +191,11 @@ class FailBody(Struct, forbid_unknown_fields=True):
     epoch: Epoch
     error: FailureError
     cost: Costs = {}
+
+
+class AgentDrainBody(Struct, forbid_unknown_fields=True):
+    """A `lasting` drain also holds for later processes with this id, until it is ended. An agent that drains itself in order to
+    exit leaves it out.
+    """
+
+    lasting: bool = False

@@ -199,6 +199,17 @@ class ClusterViews(Struct):
     observed_at: datetime
 
 
+class ClusterAlert(Alert, frozen=True):
+    node_id: str | None = None
+    """The node on which the alert fires, or null for an alert about the whole cluster."""
+
+
+class ClusterAlerts(Struct):
+    items: list[ClusterAlert]
+    unreachable: dict[str, str]
+    """The nodes whose alerts are missing, each with the reason."""
+
+
 class DrainProgress(Struct):
     node_id: str
     state: str

@@ -5,7 +5,17 @@ from __future__ import annotations
 from typing import Final
 
 from taskquorum_server.auth.permissions import READS, all_tenants
-from taskquorum_server.features.cluster import access_switch, answers, backup, handlers, members, restore_hold, schema, skip_time
+from taskquorum_server.features.cluster import (
+    access_switch,
+    all_nodes,
+    answers,
+    backup,
+    handlers,
+    members,
+    restore_hold,
+    schema,
+    skip_time,
+)
 from taskquorum_server.http import query
 from taskquorum_server.http.field_types import EmptyBody
 from taskquorum_server.http.route_table import EVENTS, RESUMES, queries, route
@@ -15,6 +25,14 @@ ROUTES: Final = (
         "get_cluster_status", "GET", "/cluster/status", handlers.status, "Get the cluster's status as this node sees it",
         "cluster",
         {200: answers.ClusterStatus}, process_only=True, permission=READS,
+    ),
+    route(
+        "get_cluster_views", "GET", "/cluster/views", all_nodes.views, "Get each node's view of the other nodes", "cluster",
+        {200: answers.ClusterViews}, process_only=True, permission=all_tenants("read"),
+    ),
+    route(
+        "list_cluster_alerts", "GET", "/cluster/alerts", all_nodes.alerts, "List the alerts of all nodes", "cluster",
+        {200: answers.ClusterAlerts}, process_only=True, permission=all_tenants("read"),
     ),
     route(
         "list_nodes", "GET", "/cluster/nodes", handlers.nodes, "List nodes as this node sees them",

@@ -1,4 +1,4 @@
-"""Handlers that read, list and resolve conflicts."""
+"""Handlers that read, list and resolve conflicts, and list claims."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ from taskquorum.errors import InvalidError, NotFoundError
 from taskquorum_server.features.conflicts.schema import ResolveBody
 from taskquorum_server.features.state.event_tail import EventTail
 from taskquorum_server.features.state.watch import watch
+from taskquorum_server.features.tasks.consequences import show_consequences
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
+from taskquorum_server.features.tasks.search import SCAN_MS
 from taskquorum_server.http import lists
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
-from taskquorum_server.node.node import Outcome
 
 _resolve: Final = msgspec.json.Decoder(ResolveBody)
 _ID: Final = re.compile(r"(\d{1,18})-(\d{1,9})")
@@ -59,18 +60,31 @@ def _show(call: Call) -> None:
 
 def resolve(call: Call) -> None:
     """Resolves an open conflict between tasks, letting the task that the operator chose continue."""
-    found = _ID.fullmatch(call.name("id"))
     body = call.decode(_resolve)
-    if found is None:
-        raise _unknown()
     if not is_uuid(body.winner):
         raise InvalidError(
             f"the field 'winner' must be the id of one of the conflict's tasks, got {body.winner!r}", field="/winner"
         )
-    tenant = call.query.get("tenant", DEFAULT_TENANT)
+    call.propose(_decision(call, body), lambda _: _show(call))
+
+
+async def preview(call: Call) -> None:
+    """Lists the tasks that a decision would cancel or interrupt."""
+    if "winner" not in call.query:
+        raise InvalidError("the parameter winner is missing. Set it to the id of one of the conflict's tasks", field="winner")
+    await show_consequences(call, _decision(call, ResolveBody(call.query["winner"], call.query.get("loser", "wait"))))
+
+
+def _decision(call: Call, body: ResolveBody) -> cmd.ResolveConflict:
+    found = _ID.fullmatch(call.name("id"))
+    if found is None:
+        raise _unknown()
     revision, position = map(int, found.groups())
+    tenant = call.query.get("tenant", DEFAULT_TENANT)
+    return cmd.ResolveConflict(tenant, revision, position, body.winner, loser=body.loser, preview=body.preview)
 
-    def applied(_: Outcome) -> None:
-        _show(call)
 
-    call.propose(cmd.ResolveConflict(tenant, revision, position, body.winner, loser=body.loser), applied)
+def claims(call: Call) -> None:
+    """Lists the tasks that hold claims or wait for them, newest first."""
+    filters = {"tenant": call.query.get("tenant", DEFAULT_TENANT), "claim": call.query.get("resource", ""), "scan_ms": SCAN_MS}
+    lists.answer(call, call.state.claims, filters)

@@ -6,7 +6,8 @@ from typing import Final
 
 from taskquorum_server.auth.permissions import LOOKS, OPERATES, READS
 from taskquorum_server.features.conflicts import handlers, schema
-from taskquorum_server.http import query
+from taskquorum_server.features.tasks.consequences import Consequences
+from taskquorum_server.http import lists, query
 from taskquorum_server.http.route_table import EVENTS, PAGE, RESUMES, queries, route
 
 ROUTES: Final = (
@@ -28,5 +29,18 @@ ROUTES: Final = (
     route(
         "resolve_conflict", "POST", "/conflicts/{id}/resolve", handlers.resolve, "Resolve an open conflict", "conflicts",
         {200: schema.Conflict}, query=queries(query.TENANT), body=schema.ResolveBody, body_required=True, permission=OPERATES,
+    ),
+    route(
+        "preview_conflict", "GET", "/conflicts/{id}/preview", handlers.preview, "Show which tasks a decision would affect",
+        "conflicts", {200: Consequences}, permission=OPERATES,
+        query=queries(query.uuid("winner", "The task that would continue."), query.choice("loser", schema.LOSERS), query.TENANT),
+    ),
+    route(
+        "list_claims", "GET", "/claims", handlers.claims, "List the tasks that hold claims or wait for them", "conflicts",
+        {200: lists.list_type(schema.Claim)}, permission=READS,
+        query=queries(
+            query.text("resource", 255, "Return only claims whose pattern contains this text or overlaps it."), query.TENANT,
+            *PAGE,
+        ),
     ),
 )  # fmt: skip

@@ -14,8 +14,10 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from taskquorum.common.protocol import KEY_BYTES_MAX, READS_MAX
 from taskquorum.errors import InvalidError
 from taskquorum_server._native import CLAIMS_MAX, RESOURCE_BYTES_MAX
+from taskquorum_server.http.field_types import PreviewMark
 
 CONFLICT_KINDS: Final = ("resource", "dependency", "timing", "state")
+LOSERS: Final = ("wait", "cancel", "rollback")
 
 PolicyName = Literal["priority", "timestamp", "wait", "reject", "rollback_retry", "negotiate"]
 Pattern = Annotated[str, Meta(min_length=1, max_length=RESOURCE_BYTES_MAX)]
@@ -69,6 +71,7 @@ class ResolveBody(Struct, forbid_unknown_fields=True):
 
     winner: Annotated[str, Meta(min_length=36, max_length=36)]
     loser: Literal["wait", "cancel", "rollback"] = "wait"
+    preview: PreviewMark | None = None
 
 
 # ---- responses ----
@@ -80,6 +83,24 @@ class Party(Struct):
     task_id: str | None
     epoch: int
     name: str | None
+    task_name: str | UnsetType | None = UNSET
+    task_type: str | UnsetType = UNSET
+
+
+class ClaimingTask(Struct):
+    task_id: str
+    task_name: str | None
+    task_type: str
+    status: str
+
+
+class Claim(ClaimingTask):
+    """A task that `holds` its `reads` and `writes`, or waits for them. `holder` is the task at the head of its queue."""
+
+    reads: list[str]
+    writes: list[str]
+    holds: bool
+    holder: ClaimingTask | None
 
 
 class Conflict(Struct):
@@ -101,6 +122,8 @@ class Conflict(Struct):
     resolved: bool
     at: datetime
     revision: int
+    holder: ClaimingTask | UnsetType | None = UNSET
+    """While the conflict is open, the task that holds the resource now. The `winner` may only have been ahead in the queue."""
 
 
 class ConflictList(Struct):

@@ -5,7 +5,7 @@ Invariants:
 * Sampling uses at most 1 % of a core, so a node with very many agents is sampled less often.
 * A slow page gets the newest sample instead of a backlog, with a flag that anything may have changed.
 * Changes are summarized by object kind and, up to a limit, by task. There is never one message per change.
-* A page whose token is bound to a tenant gets only the node's time and that tenant's changes.
+* A page whose token is bound to a tenant gets only the node's time, whether it has a leader, and that tenant's changes.
 """
 
 from __future__ import annotations
@@ -58,13 +58,19 @@ class _Event(Struct):
     object: _Object = msgspec.field(default_factory=_Object)
 
 
+class _Quorum(Struct):
+    has_quorum: bool = True
+
+
 class _Status(Struct):
-    """The task counts and the time in a node's status."""
+    """The parts of a node's status that the feed reads."""
 
     tasks: dict[str, int] = {}
     tasks_submitted: int = 0
     tasks_forgotten: int = 0
     observed_at: str | None = None
+    leader: str | None = None
+    quorum: _Quorum = msgspec.field(default_factory=_Quorum)
 
 
 class _Sample(NamedTuple):
@@ -101,6 +107,7 @@ class DashboardFeed:
         self._revision = 0
         self._shown = b"{}"
         self._observed_at: str | None = None
+        self._has_leader = True
         self._events: list[_Event] | None = None
         """The events since the previous sample, or None if there were too many to read."""
         self._messages: dict[tuple[int, str | None], bytes] = {}
@@ -140,6 +147,7 @@ class DashboardFeed:
         shown: dict[str, Any] = {"status": {"observed_at": self._observed_at, "nodes": []}, "rows": []}
         if tenant is None:
             shown = {"status": Raw(self._shown), "rows": list(self._rows)[tick - self.tick if tick else 0 :]}
+        shown["has_leader"] = self._has_leader
         if tick == 0:
             shown |= {"node_id": self._node.node_id, "columns": COLUMNS, "tenant": tenant}
         else:
@@ -171,6 +179,7 @@ class DashboardFeed:
         self._samples.append(sample)
         self._rows.append(_row(self._samples[0], sample, status.tasks, counters))
         self._observed_at = status.observed_at
+        self._has_leader = status.leader is not None and status.quorum.has_quorum
         self._events = self._new_events()
         self._messages.clear()
         self.tick += 1

@@ -4,17 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from taskquorum_server.auth.permissions import OPEN, READS, all_tenants
-from taskquorum_server.features.cluster.answers import ClusterViews
+from taskquorum_server.auth.permissions import OPEN, READS
 from taskquorum_server.features.dashboard import handlers
 from taskquorum_server.http.route_table import SEEN, route
 from taskquorum_server.http.routing import Route
 
 ROUTES: Final = (
-    route(
-        "get_cluster_views", "GET", "/cluster/views", handlers.views, "Get each node's view of the other nodes", "cluster",
-        {200: ClusterViews}, process_only=True, permission=all_tenants("read"),
-    ),
     route(
         "stream_live_page", "GET", "/ui/stream", handlers.stream, "Stream the dashboard's data",
         "cluster", {200: "text/event-stream"}, permission=READS,

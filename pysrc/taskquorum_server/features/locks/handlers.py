@@ -172,4 +172,6 @@ def get(call: Call) -> None:
 
 def listing(call: Call) -> None:
     """Lists the held locks, ordered by name."""
-    lists.answer(call, call.state.locks, {"tenant": call.query.get("tenant", DEFAULT_TENANT)})
+    lists.answer(
+        call, call.state.locks, {"tenant": call.query.get("tenant", DEFAULT_TENANT), "prefix": call.query.get("prefix", "")}
+    )

@@ -29,6 +29,7 @@ ROUTES: Final = (
     ),
     route(
         "list_locks", "GET", "/locks", handlers.listing, "List held locks",
-        "state", {200: schema.LockList}, query=queries(query.TENANT, *PAGE), permission=READS,
+        "state", {200: schema.LockList}, permission=READS,
+        query=queries(query.text("prefix", 255, "Return only locks whose names begin with this."), query.TENANT, *PAGE),
     ),
 )  # fmt: skip

@@ -133,6 +133,8 @@ class Lock(Struct):
     tenant: str
     holders: list[LockHolder]
     queue: list[LockWaiting]
+    tasks: dict[str, dict[str, str | None]]
+    """The `task_name` and `task_type` of each task among the holders and waiters, by id."""
     revision: int
 
 

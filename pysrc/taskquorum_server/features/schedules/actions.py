@@ -18,13 +18,14 @@ from taskquorum_server.features.documents.schema import Schedule, ScheduleShown
 from taskquorum_server.features.schedules import calendars
 from taskquorum_server.features.state.keys import show
 from taskquorum_server.features.tasks import normalize
+from taskquorum_server.features.tasks.consequences import is_preview, show_consequences
 from taskquorum_server.features.tasks.idempotency import idempotency_key
 from taskquorum_server.features.tasks.normalize import DEFAULT_TENANT
 from taskquorum_server.features.tasks.planning_context import NodeContext
 from taskquorum_server.features.tasks.submitting import submitted
 from taskquorum_server.http import problems
 from taskquorum_server.http.call import Call
-from taskquorum_server.http.field_types import Moment, Uuid
+from taskquorum_server.http.field_types import Moment, PreviewMark, Uuid
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
 from taskquorum_server.node.units import wall_us
@@ -41,6 +42,7 @@ class ExtraRun(Struct, forbid_unknown_fields=True):
 
     id: Uuid | UnsetType = UNSET
     due_at: Moment | UnsetType = UNSET
+    preview: PreviewMark | None = None
 
 
 _extra_run: Final = msgspec.json.Decoder(ExtraRun)
@@ -88,17 +90,32 @@ def run(call: Call, planning: NodeContext, room: Room) -> None:
 
     def command_for(shown: ScheduleShown) -> cmd.FireSchedule:
         nonlocal item
-        item = normalize.submit(calendars.task_body(shown, shown.tenant, task_id), "", planning)
-        assert isinstance(item.command, cmd.Submit)
-        overlap = "cancel" if shown.overlap == "cancel" else "queue"
-        return cmd.FireSchedule(
-            shown.tenant, shown.id, shown.revision, due_us, 0, overlap=overlap, submit=item.command, is_extra=True
-        )
+        item, command = _extra_firing(shown, task_id, due_us, planning)
+        command.preview = body.preview
+        return command
 
     def applied(outcome: Outcome) -> None:
         call.object(submitted(call.state, item, outcome, ()) | {"revision": outcome.revision}, outcome.revision, 202)
 
     _change(call, command_for, applied)
+
+
+async def preview_run(call: Call, planning: NodeContext) -> None:
+    """Lists the unfinished runs that an extra run would cancel."""
+    await call.catch_up()
+    shown = msgspec.json.decode(_stored(call)[0], type=ScheduleShown)
+    await show_consequences(call, _extra_firing(shown, new_task_id(), time.time_ns() // 1000, planning)[1])
+
+
+def _extra_firing(
+    shown: ScheduleShown, task_id: str, due_us: int, planning: NodeContext
+) -> tuple[normalize.Submit, cmd.FireSchedule]:
+    item = normalize.submit(calendars.task_body(shown, shown.tenant, task_id), "", planning)
+    assert isinstance(item.command, cmd.Submit)
+    overlap = "cancel" if shown.overlap == "cancel" else "queue"
+    return item, cmd.FireSchedule(
+        shown.tenant, shown.id, shown.revision, due_us, 0, overlap=overlap, submit=item.command, is_extra=True
+    )
 
 
 def _run_id(call: Call) -> str:
@@ -119,7 +136,7 @@ def _change(
     def applied(outcomes: Sequence[Outcome]) -> None:
         if not outcomes[0].refusal:
             then(outcomes[0])
-        elif outcomes[0].refusal not in _CHANGED:
+        elif outcomes[0].refusal not in _CHANGED or is_preview(outcomes[0]):
             raise problems.from_outcome(outcomes[0])
         elif tries > 1:
             _change(call, command_for, then, tries - 1)

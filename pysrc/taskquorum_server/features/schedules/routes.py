@@ -8,6 +8,7 @@ from taskquorum_server.auth.permissions import READS, SUBMITS
 from taskquorum_server.features.documents.schema import ScheduleShown
 from taskquorum_server.features.schedules import actions, runs
 from taskquorum_server.features.tasks.answers import Submitted
+from taskquorum_server.features.tasks.consequences import Consequences
 from taskquorum_server.http import query
 from taskquorum_server.http.route_table import IDEMPOTENCY, OF_TENANT, queries, route
 
@@ -27,5 +28,9 @@ ROUTES: Final = (
     route(
         "run_schedule", "POST", "/schedules/{id}/run", actions.run, "Submit an extra run of a schedule", "operator",
         {202: Submitted}, query=OF_TENANT, headers=IDEMPOTENCY, body=actions.ExtraRun, permission=SUBMITS,
+    ),
+    route(
+        "preview_schedule_run", "GET", "/schedules/{id}/preview", actions.preview_run,
+        "Show which runs an extra run would cancel", "operator", {200: Consequences}, query=OF_TENANT, permission=SUBMITS,
     ),
 )  # fmt: skip

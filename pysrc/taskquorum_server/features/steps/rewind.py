@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -15,7 +16,7 @@ from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server._native import TaskStatus
 from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.agents.commands import bounded
-from taskquorum_server.features.steps.preview import Recorded, read_recorded
+from taskquorum_server.features.steps.recorded import Recorded, read_recorded
 from taskquorum_server.features.steps.schema import ForkBody
 from taskquorum_server.features.tasks import idempotency
 from taskquorum_server.features.tasks.answers import KeptEffect, Retried, SubmittedStatus
@@ -23,6 +24,7 @@ from taskquorum_server.features.tasks.schema import RetryBody
 from taskquorum_server.features.tasks.specs import cost_limits
 from taskquorum_server.features.tasks.transitions import change
 from taskquorum_server.features.tasks.wait import unknown_task
+from taskquorum_server.http import reads
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.routing import Router
 from taskquorum_server.node import commands as cmd
@@ -75,7 +77,7 @@ def _new_max_cost(call: Call, task_id: str, body: RetryBody) -> Mapping[str, int
 
 
 def _retry_with(call: Call, task_id: str, body: RetryBody, limits: Mapping[str, int]) -> None:
-    command = cmd.Retry(task_id, payload=_new_data(body.task_data), limits=limits)
+    command = cmd.Retry(task_id, payload=_new_data(body.task_data), limits=limits, preview=body.preview)
     if body.from_step is UNSET and body.result is UNSET:
         change(call, task_id, command)
         return
@@ -95,6 +97,7 @@ def fork(call: Call, room: Room) -> None:
     key = idempotency.idempotency_key(call)
     room.check_submit(text)
     command = cmd.Fork(task_id, new_task_id(), body.from_step or 0, payload=_new_data(body.task_data), idempotency_key=key)
+    command.preview = body.preview
     hashed = idempotency.Hashed(command, text, b"fork %b " % task_id.encode())
 
     def propose() -> None:
@@ -134,7 +137,8 @@ def _with_replacement(call: Call, command: cmd.Retry | cmd.Fork, result: Raw | U
         command.replacement = cmd.Replacement(encoded, generation + GENERATIONS_PER_REWIND)
         then()
 
-    read_recorded(call, command.task_id, isinstance(command, cmd.Fork), on_read)
+    read = functools.partial(read_recorded, call.state, command.task_id, is_fork=isinstance(command, cmd.Fork))
+    call.read(lambda: reads.run(call, read, on_read))
 
 
 def _new_data(task_data: Raw | UnsetType) -> Raw | None:

@@ -26,6 +26,7 @@ ROUTES: Final = (
             query.integer("from_step", 1, (1 << 32) - 1, "The number of the step from which the task would run again."),
             query.boolean("fork", "Preview a fork instead of a retry."),
             query.boolean("replace", "Preview replacing the result of the step."),
+            query.boolean("new_data", "Preview replacing the task's data."),
             query.CONSISTENCY,
         ),
     ),

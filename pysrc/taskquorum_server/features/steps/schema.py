@@ -14,7 +14,18 @@ from taskquorum_server.features.human_input.answers import Question
 from taskquorum_server.features.human_input.schema import QuestionBody
 from taskquorum_server.features.tasks.answers import TaskWarning
 from taskquorum_server.features.tasks.schema import KeptEffectsInDoubt, StepNumber, TaskSubmit
-from taskquorum_server.http.field_types import Amount, Costs, Epoch, Milliseconds, Moment, Name, Text, Uuid, json_null
+from taskquorum_server.http.field_types import (
+    Amount,
+    Costs,
+    Epoch,
+    Milliseconds,
+    Moment,
+    Name,
+    PreviewMark,
+    Text,
+    Uuid,
+    json_null,
+)
 
 Count = Annotated[int, Meta(ge=0, le=(1 << 32) - 1)]
 StepKey = Annotated[str, Meta(max_length=255)]
@@ -300,6 +311,7 @@ class ForkBody(Struct, forbid_unknown_fields=True):
     """Without it, a task with `reuse` that has done nothing but compute runs again from its start."""
     task_data: Raw | UnsetType = UNSET
     result: Raw | UnsetType = UNSET
+    preview: PreviewMark | None = None
 
 
 # ---- responses ----
@@ -371,6 +383,8 @@ class StepShown(Struct):
     question: Question | UnsetType = UNSET
     answered_by: dict[str, str | None] | UnsetType = UNSET
     """The `name` and the `token` of whoever has answered the question."""
+    timed_out: bool | UnsetType = UNSET
+    """True if nobody answered before the deadline, so that the result is the question's `otherwise`."""
 
 
 class TrackedRead(Struct):
@@ -430,7 +444,7 @@ class PreviewedStep(Struct):
     """A recorded step, and what a retry or fork would do with it.
 
     The action `verify` applies to an effect that may have happened. It runs again unless its `verify` function or a person
-    confirms that it did.
+    confirms that it did. With new data, a step is `if_unchanged`: it is kept only if its arguments stay the same.
     """
 
     number: int
@@ -439,13 +453,27 @@ class PreviewedStep(Struct):
     n: int
     kind: EntryKind | None
     status: str
-    action: Literal["keep", "run_again", "replace", "verify"]
+    action: Literal["keep", "run_again", "replace", "verify", "if_unchanged"]
     can_replace: bool
     """Whether a retry or fork from this step accepts a `result`."""
 
 
+class PreviewedTask(Struct):
+    """Another task that a retry or fork concerns: a child, a task of a graph, or a dependent.
+
+    With the action `continue`, it keeps its recorded steps and their results. `effects` names those of its effects that may
+    happen again. Each is first checked by its `verify` function or a person.
+    """
+
+    task_id: str
+    task_name: str | None
+    task_type: str
+    action: Literal["keep", "continue", "run_again", "if_unchanged"]
+    effects: list[str]
+
+
 class Preview(Struct):
-    """What a retry or fork would do. With new `task_data`, a kept step also runs again if its arguments change."""
+    """What a retry or fork would do. The costs and `effects_run_again` include those of `tasks`."""
 
     steps: list[PreviewedStep]
     kept: int
@@ -457,4 +485,11 @@ class Preview(Struct):
     cost_kept: dict[str, int]
     """The recorded cost of the steps that are not paid for again."""
     cost_run_again: dict[str, int]
+    cost_if_unchanged: dict[str, int]
+    """The recorded cost that is paid again if the new data changes the arguments of those steps."""
+    tasks: list[PreviewedTask]
+    has_more_tasks: bool
+    """True if more than 1,000 tasks are concerned. The totals then cover only those in `tasks`."""
+    preview: str | None
+    """Send this with the retry or fork. It is null if the token may not act, and during an upgrade of the cluster."""
     revision: int

@@ -223,6 +223,12 @@ class Task(Struct):
     cancel_requested: bool | UnsetType = UNSET
     """The task was cancelled while it was suspended, and gets a last attempt to clean up."""
     forked_from: str | UnsetType = UNSET
+    failed_on: str | UnsetType = UNSET
+    """For a failed or parked task, the agent that reported the failure."""
+    awaited_by: dict[str, Any] | UnsetType = UNSET
+    """The `task_id`, and the step's `name`, `key` and `n`, of the call that awaited the task. A task of a graph has it once the
+    awaited graph has failed or been cancelled. After its end, such a task runs again only through a retry of that caller.
+    """
     steps: StepSummary | UnsetType = UNSET
     result: Any = None
     reads: list[str] | UnsetType = UNSET
@@ -337,6 +343,7 @@ class GraphNode(Struct):
     """Present if the status is `input_required` and the task waits only for signals."""
     reused_from: str | UnsetType = UNSET
     awaits_equal: bool | UnsetType = UNSET
+    failed_on: str | UnsetType = UNSET
 
 
 class GraphEdge(Struct):
@@ -382,6 +389,8 @@ class Constraint(Struct):
     status: str | UnsetType = UNSET
     """The status of the task that holds the resource or lock."""
     detail: str | UnsetType = UNSET
+    holder: dict[str, str | None] | UnsetType | None = UNSET
+    """For a claim, the task that holds it now. `task_id` may be another waiter, which is ahead in the queue."""
 
 
 class Weighed(Struct):

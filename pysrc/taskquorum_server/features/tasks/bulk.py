@@ -9,18 +9,19 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from taskquorum.common.protocol import BATCH_ITEMS_MAX, SETTLED_STATUSES, STATUSES
-from taskquorum.errors import InvalidError
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, SAFE_DEFAULTS_VERSION, SETTLED_STATUSES, STATUSES
+from taskquorum.errors import InvalidError, ProblemError
 from taskquorum_server._native import Refusal
 from taskquorum_server.auth.permissions import READS
 from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.tasks import normalize, search
+from taskquorum_server.features.tasks.consequences import rehearse_all
 from taskquorum_server.features.tasks.schema import CancelBody
 from taskquorum_server.features.tasks.search import TaskFilter
 from taskquorum_server.http import lists, problems, reads
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.caller import until
-from taskquorum_server.http.field_types import Name
+from taskquorum_server.http.field_types import Name, Uuid
 from taskquorum_server.http.routing import Router
 from taskquorum_server.node import commands as cmd
 from taskquorum_server.node.node import Outcome
@@ -48,7 +49,8 @@ class BulkBody(Struct, forbid_unknown_fields=True):
     """An action on many tasks.
 
     With `dry_run`, the matching tasks are listed but not changed. With `dry_run` and `count`, they are only counted, and `limit`
-    does not apply. `cursor` is the `next_cursor` of the previous response.
+    does not apply. `cursor` is the `next_cursor` of the previous response. With `ids` from a dry run, the action changes only
+    those tasks, and only if they still match the filter.
     """
 
     action: Literal["cancel", "retry", "reschedule"]
@@ -58,15 +60,16 @@ class BulkBody(Struct, forbid_unknown_fields=True):
     tenant: Name | UnsetType = UNSET
     count: bool = False
     cursor: Annotated[str, Meta(min_length=1, max_length=2048)] | None = None
+    ids: Annotated[list[Uuid], Meta(min_length=1, max_length=BATCH_ITEMS_MAX)] | None = None
 
 
 class BulkDone(Struct):
     """The outcome of a bulk action.
 
-    `items` has `{id, status}` for each task in the order found, or `{id, error}` if the action was rejected. If `more` is true,
-    send the request again with `next_cursor` to process the remaining tasks. A count sets `created_before` to a time just after
-    the newest task that it found. As a filter, that time excludes tasks that were submitted after the count. A token without the
-    `read` scope gets only the counts, with an empty `items` and no cursor.
+    `items` has `{id, status}` for each task in the order found, or `{id, error}` if the action was or would be rejected. If
+    `more` is true, send the request again with `next_cursor` to process the remaining tasks. A count sets `created_before` to a
+    time just after the newest task that it found. As a filter, that time excludes tasks that were submitted after the count. A
+    token without the `read` scope gets only the counts, with an empty `items` and no cursor.
     """
 
     action: str
@@ -91,11 +94,16 @@ async def bulk(call: Call, router: Router, room: Room) -> None:
     permission.check(call.principal)
     call.is_audited = permission.is_audited
     # A cursor holds an id of the caller's choice, so the counts would show whether a task's id is below or above that id.
-    if body.cursor is not None or any(getattr(body.filter, name) is not UNSET for name in _REVEALING_FILTERS):
+    has_own_ids = body.cursor is not None or body.ids is not None
+    if has_own_ids or any(getattr(body.filter, name) is not UNSET for name in _REVEALING_FILTERS):
         READS.check(call.principal)
     filters = _filters(body, normalize.tenant_of(body.tenant, "", call.tenant))
     await call.catch_up()
-    shown = await (_count if body.count else _find)(call, body, filters)
+    shown = await (_count if body.count else _find if body.ids is None else _find_by_id)(call, body, filters)
+    if body.action == "retry" and body.dry_run and shown.items and call.node.has_machine_version(SAFE_DEFAULTS_VERSION):
+        await _note_refusals(call, shown.items)
+    for item in shown.items:
+        del item["parent"]
     if shown.items and not body.dry_run:
         if body.action == "retry" and any(item["status"] == "failed" for item in shown.items):
             room.check_reserve()
@@ -126,6 +134,8 @@ def _filters(body: BulkBody, tenant: str) -> dict[str, Any]:
         )
     if body.count and not body.dry_run:
         raise InvalidError("count only previews an action. Set dry_run as well, or remove count", field="/count")
+    if body.ids is not None and (body.count or body.cursor is not None):
+        raise InvalidError("ids cannot be combined with count or cursor. Remove them", field="/ids")
     named = body.filter.status
     allowed = _STATUSES_OF_ACTION[body.action]
     statuses = allowed if named is UNSET else [named] if isinstance(named, str) else named
@@ -158,11 +168,45 @@ async def _find(call: Call, body: BulkBody, filters: dict[str, Any]) -> BulkDone
         cursor = page.cursor
         if cursor is None or len(items) == body.limit:
             break
-    parents = [item.pop("parent", None) for item in items]
+    parents = [item["parent"] for item in items]
     if body.action == "cancel" and not body.dry_run and cursor is not None and filters.keys().isdisjoint(("id", "parent")):
         found = {item["id"] for item in items}
         items += await reads.result(call, lambda: _later_parents(call.state.tasks, filters, parents, found), is_long=True)
     return BulkDone(body.action, body.dry_run, len(items), 0, cursor is not None, items, page.revision, cursor)
+
+
+async def _find_by_id(call: Call, body: BulkBody, filters: dict[str, Any]) -> BulkDone:
+    tasks = call.state.tasks
+
+    def read() -> list[lists.Page]:
+        return [_page_with(tasks, filters, task_id) for task_id in dict.fromkeys(body.ids or ())]
+
+    pages = await reads.result(call, read, is_long=True)
+    items = [item for page in pages for item in _decode_tasks(page.items)]
+    return BulkDone(body.action, body.dry_run, len(items), 0, False, items, pages[-1].revision)
+
+
+def _page_with(tasks: lists.Read, filters: dict[str, Any], task_id: str) -> lists.Page:
+    """Returns a page that has this task if it matches the filters, and is empty otherwise."""
+    return lists.page_reader(tasks, filters | {"id": task_id, "ids_only": True}, 1, None, False)()
+
+
+async def _note_refusals(call: Call, items: Sequence[dict[str, Any]]) -> None:
+    """Adds `error` to the tasks whose retry would be rejected.
+
+    One failed child of each parent is tried first. If it may be retried, the others are not tried, because each attempt may
+    reopen their whole graph.
+    """
+    groups: dict[str, list[dict[str, Any]]] = {}
+    for item in items:
+        groups.setdefault((item["status"] == "failed" and item["parent"]) or item["id"], []).append(item)
+    rehearsals = await rehearse_all(call, [cmd.Retry(first["id"]) for first, *_ in groups.values()])
+    rejected = (group for group, found in zip(groups.values(), rehearsals, strict=True) if isinstance(found, ProblemError))
+    doubted = [item for group in rejected for item in group]
+    rehearsals = await rehearse_all(call, [cmd.Retry(item["id"]) for item in doubted]) if doubted else []
+    for item, found in zip(doubted, rehearsals, strict=True):
+        if isinstance(found, ProblemError):
+            item["error"] = problems.document(found)
 
 
 def _later_parents(
@@ -180,9 +224,8 @@ def _later_parents(
             break
         if task_id is not None and task_id not in seen:
             seen.add(task_id)
-            page = lists.page_reader(tasks, filters | {"id": task_id, "ids_only": True}, 1, None, False)()
-            matching = _decode_tasks(page.items)
-            pending += [item.pop("parent") for item in matching]
+            matching = _decode_tasks(_page_with(tasks, filters, task_id).items)
+            pending += [item["parent"] for item in matching]
             items += matching
     return items
 

@@ -65,7 +65,7 @@ ROUTES: Final = (
     ),
     route(
         "list_task_tenants", "GET", "/tasks/tenants", tenants.tenants, "List the tenants that have tasks", "tasks",
-        {200: tenants.TaskTenants}, query=queries(query.CURSOR), permission=all_tenants("read"),
+        {200: tenants.TaskTenants}, query=queries(query.CURSOR, query.CONSISTENCY), permission=all_tenants("read"),
     ),
     route(
         "reschedule_task", "POST", "/tasks/{id}/reschedule", handlers.reschedule, "Put an unfinished task back into the queue",

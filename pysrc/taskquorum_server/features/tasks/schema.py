@@ -24,6 +24,7 @@ from taskquorum_server.http.field_types import (
     Milliseconds,
     Moment,
     Name,
+    PreviewMark,
     Priority,
     Quotas,
     Resources,
@@ -275,6 +276,7 @@ class RetryBody(Struct, forbid_unknown_fields=True):
     budget: Costs = {}
     from_step: StepNumber | UnsetType = UNSET
     max_cost: MaxCost | UnsetType = UNSET
+    preview: PreviewMark | None = None
 
 
 class RescheduleBody(Struct, forbid_unknown_fields=True):

@@ -21,6 +21,7 @@ class TaskTenants(Struct):
 
 async def tenants(call: Call) -> None:
     """Responds with a page of the tenants that have tasks."""
-    await call.catch_up()
+    if not call.may_read_now():
+        await call.catch_up()
     names = await reads.result(call, lambda: call.state.task_tenants(call.query.get("cursor", ""), PAGE_TENANTS), is_long=True)
     call.object(TaskTenants(names, names[-1] if len(names) == PAGE_TENANTS else None))
