@@ -51,7 +51,7 @@ def page(stage: Stage) -> Iterator[Watched]:
         ("graphs/{graph}", ["find sources", "write report"]),
         ("agents", ["beryl", "vision 0.80"]),
         ("agents/atlas", ["Declared", "0.90", "Learned from", "Leases"]),
-        ("conflicts", ["doc:handbook", "won"]),
+        ("conflicts", ["doc:handbook", "holds it"]),
         ("locks", ["nightly-report", "scheduler-1"]),
         ("budgets", ["tides", "provider-a"]),
         ("alerts", ["No alerts are firing|no available agent can run"]),
@@ -88,8 +88,8 @@ def test_an_open_conflict_is_decided_from_the_page(stage: Stage, page: Watched) 
         page.open("conflicts")
         page.page.locator("li", has_text="doc:minutes").get_by_role("button", name="Decide…").first.click()
         dialog = page.page.get_by_role("dialog")
-        dialog.get_by_role("combobox", name="Winner", exact=True).select_option(second)
-        dialog.get_by_label("Other tasks").select_option("cancel")
+        dialog.get_by_label("Decision").select_option(f"none {second[-8:]} goes first, and the tasks in its way are cancelled")
+        page.see(f"none {first[-8:]} (ready) is cancelled", "dialog")
         dialog.get_by_role("button", name="Decide").click()
         page.page.get_by_role("status").get_by_text("Decided:").wait_for()
         assert (client.get(first).status, client.get(second).status) == ("cancelled", "ready")
@@ -191,7 +191,7 @@ def test_the_dashboard_survives_a_dead_leader_and_links_to_other_nodes_if_its_ow
     page.see(f"{own.name} is not responding.")
     other = next(node for node in cluster.alive)
     link = page.page.get_by_role("link", name=f"{other.name}, 127.0.0.1:{other.http_port}")
-    assert link.get_attribute("href") == f"{other.url}/ui/#/cluster"
+    assert link.get_attribute("href") == f"{other.url}/ui/#/cluster?tenant=default"
     cluster.restart(own)
     page.page.locator("#node .state").get_by_text("live", exact=True).wait_for()
     until(lambda: page.page.locator("#lost").inner_text() == "", "the page has reconnected")

@@ -155,7 +155,8 @@ def test_a_diverged_replay_opens_at_the_step_that_it_missed(node, client, page):
         task = client.wait(client.submit(Task("diverging")).id, timeout_s=60)
     page.open(f"tasks/{task.id}")
     details = page.page.get_by_role("region", name="Details")
-    assert details.locator("h2").inner_text() == "old" and "replay_diverged" in details.inner_text()
+    details.get_by_text("replay_diverged").first.wait_for()
+    assert details.locator("h2").inner_text() == "old"
 
 
 def test_a_task_is_submitted_signalled_and_deleted(node, client, page):

@@ -46,15 +46,22 @@ export function devicesOf({ resources }) {
   return counts.join(", ") || null;
 }
 
-/** The median times of agents for each task type. The API has them only for a single agent. */
+/** The median times of agents for each task type, and their pauses. The API has them only for a single agent. */
 export class Speeds {
   /** @type {Lookups<Agent>} */
   #agents = new Lookups((id, signal) => find(`/agents/${enc(id)}`, {}, signal), SPEEDS_PAUSE_MS);
 
   /** @param {Agent[]} agents */
   want(agents) {
-    const experienced = agents.filter((agent) => agent.completed > 0);
-    this.#agents.want(experienced.map((agent) => ({ id: agent.agent_id, stamp: String(agent.completed) })));
+    /** @param {Agent} agent A pause begins and ends without a change of the agent, so one with failures is asked for regularly. */
+    const stamp = (agent) => `${agent.completed} ${agent.failed && Math.floor(Date.now() / SPEEDS_PAUSE_MS)}`;
+    const experienced = agents.filter((agent) => agent.completed + agent.failed > 0);
+    this.#agents.want(experienced.map((agent) => ({ id: agent.agent_id, stamp: stamp(agent) })));
+  }
+
+  /** @param {Agent} agent */
+  learned(agent) {
+    return this.#agents.get(agent.agent_id)?.learned;
   }
 
   /**
@@ -63,7 +70,7 @@ export class Speeds {
    */
   draw(agent) {
     /** @type {{task_type: string, p50_ms: number | null}[]} */
-    const classes = this.#agents.get(agent.agent_id)?.learned?.classes ?? [];
+    const classes = this.learned(agent)?.classes ?? [];
     const timed = classes.filter((one) => one.p50_ms !== null);
     return timed.length > 0 ? shortList(timed.map((one) => `${duration(one.p50_ms)} ${one.task_type}`)) : NONE;
   }

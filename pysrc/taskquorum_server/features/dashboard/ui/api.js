@@ -11,6 +11,7 @@ export class Problem extends Error {
     this.document = document;
     this.status = status;
     this.code = document.code ?? null;
+    this.isUncertain = status === 0 || status >= 500; // The request may have been applied.
   }
 }
 

@@ -5,14 +5,16 @@
 // of a kind that the view shows.
 
 import { say } from "./actions.js";
-import { get, onTokenWanted, signedIn } from "./api.js";
+import { alerts, refreshAlerts } from "./alerts.js";
+import { onTokenWanted, signedIn } from "./api.js";
 import { h, show } from "./dom.js";
 import { duration, number } from "./format.js";
 import { count as countInbox } from "./inbox_count.js";
-import { alerts, elsewhere, follow, live, onNews } from "./live.js";
+import { elsewhere, follow, live, onNews } from "./live.js";
 import { state } from "./parts.js";
 import { PAUSE_FACTOR, Resource } from "./resource.js";
-import { bindTenant, boundTenant, here, href, route, setTenant, tenant } from "./route.js";
+import { bindTenant, boundTenant, here, route, setTenant, tenant } from "./route.js";
+import { drawTenants, tenants } from "./tenants.js";
 
 /** @typedef {import("./route.js").Place} Place */
 /** @typedef {{kinds: string[], tasks: string[] | null}} Changes */
@@ -105,9 +107,8 @@ function revealLink() {
 async function open() {
   if (signedIn()) await (await access()).followTenant();
   const named = route().query.tenant;
-  // Put the displayed tenant into the URL, so that a shared link opens the same tenant. The tenant `default` may be left out.
-  if (named ? named !== tenant() : tenant() !== "default")
-    history.replaceState(null, "", here({ ...route().query, tenant: tenant() }));
+  // Put the displayed tenant into the URL, so that a shared link opens the same tenant.
+  if (named !== tenant()) history.replaceState(null, "", here({ ...route().query, tenant: tenant() }));
   const [before, beforeTenant, beforeBound] = [place, placeTenant, placeBound];
   [place, placeTenant, placeBound] = [route(), tenant(), boundTenant()];
   setTenant(placeTenant);
@@ -115,6 +116,7 @@ async function open() {
   const isSame =
     before.view === place.view && before.id === place.id && beforeTenant === placeTenant && beforeBound === placeBound;
   if (isSame && view?.keepsData) return redraw();
+  if (before.query.cursor !== place.query.cursor) window.scrollTo(0, 0);
   content?.stop();
   content = null;
   if (!isSame) {
@@ -180,7 +182,7 @@ function redrawAfterPause() {
 function draw() {
   const data = content?.data ?? null;
   const name = typeof view?.title === "function" ? view.title(data) : (view?.title ?? "taskquorum");
-  const firing = alerts(live.status).length;
+  const firing = alerts().items.length;
   document.title = `${firing ? `(${firing}) ` : ""}${name} · taskquorum`;
   for (const link of links) {
     if (link.dataset.view === place.view) link.setAttribute("aria-current", "page");
@@ -196,7 +198,8 @@ function draw() {
   show(at("lost"), !live.connected && live.heardAt !== null && lost(live.heardAt));
   show(
     at("held"),
-    alerts(live.status).some((/** @type {{name: string}} */ alert) => alert.name === "restore_unconfirmed") && onHold(),
+    live.connected && !live.hasLeader && leaderless(),
+    alerts().items.some((alert) => alert.name === "restore_unconfirmed") && onHold(),
   );
   show(at("title"), name);
   drawTenants();
@@ -221,13 +224,22 @@ function placeholder(problem) {
   const line = (tone, text) => h("p", { key: "wait", class: tone }, text);
   if (importFailed) return line("bad", "This view could not be loaded from the node. Reload the page to try again.");
   if (live.status === null) return line("empty", live.problem ? `Cannot connect: ${live.problem}.` : "Connecting…");
-  return problem ? line("bad", `${problem.message}.`) : line("empty", "Loading…");
+  return problem ? line("bad", `${problem.message.replace(/\.$/, "")}.`) : line("empty", "Loading…");
 }
 
 function connection() {
   const waiting = live.heardAt === null ? state("connecting", "idle") : state("not connected", "bad");
-  return [live.connected ? state("live", "good") : waiting, " ", h("b", null, live.nodeId ?? "")];
+  const connected = live.hasLeader ? state("live", "good") : state("no leader", "bad");
+  return [live.connected ? connected : waiting, " ", h("b", null, live.nodeId ?? "")];
 }
+
+const leaderless = () =>
+  h(
+    "p",
+    null,
+    h("b", null, `${live.nodeId} has no leader, so the data below may be old.`),
+    " Nothing can be changed through this node until it reaches a majority of the cluster again.",
+  );
 
 const onHold = () =>
   h(
@@ -264,32 +276,6 @@ function lost(heardAt) {
   ];
 }
 
-// ---- tenants -------------------------------------------------------------------------------------
-
-const tenantSelect = /** @type {HTMLSelectElement} */ (at("tenant"));
-/** @type {Resource<{items: {id: string}[]}>} */
-const tenants = new Resource(async (signal) =>
-  boundTenant() === null ? get("/tenants", { limit: 200, consistency: "local" }, signal) : { items: [] },
-);
-let drawnTenants = "";
-
-function drawTenants() {
-  const own = (signedIn()?.tenants ?? []).filter((name) => name !== "*" || boundTenant() !== null);
-  const listed = boundTenant() === null ? ["default", ...(tenants.data?.items ?? []).map((one) => one.id)] : [];
-  const names = [...new Set([tenant(), ...own, ...listed])].sort();
-  const signature = JSON.stringify([tenant(), names]);
-  // Replacing the options would close the list while the user is choosing.
-  if (signature === drawnTenants) return;
-  drawnTenants = signature;
-  tenantSelect.replaceChildren(
-    ...names.map((name) => new Option(name === "*" ? "Other tenants…" : name, name, false, name === tenant())),
-  );
-}
-
-tenantSelect.onchange = () => {
-  location.hash = href(place.view, { ...(place.id === null ? place.query : {}), cursor: null, tenant: tenantSelect.value });
-};
-
 // ---- events --------------------------------------------------------------------------------------
 
 onTokenWanted(async (/** @type {boolean} */ refused) => (await access()).askForToken(refused));
@@ -300,6 +286,8 @@ onNews((/** @type {Changes | null | undefined} */ changed) => {
   } else if (changed !== undefined) {
     if (isAffected(changed)) content?.refresh();
     if (changed === null || changed.kinds.some((kind) => kind === "task" || kind === "budget")) inbox.refresh();
+    if (changed === null || changed.kinds.includes("task")) tenants.refresh();
+    refreshAlerts();
   }
   redrawAfterPause();
 });

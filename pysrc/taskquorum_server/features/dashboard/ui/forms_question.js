@@ -2,9 +2,10 @@
 // Shows a task's question with a form for the answer, and sends the answer.
 
 import { say } from "./actions.js";
-import { Problem, request, signedIn } from "./api.js";
+import { find, Problem, request, signedIn } from "./api.js";
 import { h } from "./dom.js";
 import { clearErrors, controlAt, InputError, jsonControl, schemaControl, showError } from "./forms.js";
+import { now } from "./live.js";
 import { ago, button } from "./parts.js";
 import { reload } from "./route.js";
 
@@ -38,8 +39,6 @@ export const hasDraft = (key) => document.querySelector(`form[data-key="${key}"]
  */
 export function questionForm(taskId, question, epoch) {
   const key = questionKey(taskId, question);
-  const fallback =
-    "otherwise" in question ? ["the answer is ", h("code", null, JSON.stringify(question.otherwise))] : "the task fails";
   return h(
     "div.question",
     { key },
@@ -47,12 +46,65 @@ export function questionForm(taskId, question, epoch) {
     question.change && h("p.note", { dir: "auto" }, question.change),
     question.name?.startsWith("ui:") &&
       h("p.note", null, "The chat asks its user this question. You would answer in their place."),
-    question.deadline && h("p.note", null, "The deadline is ", ago(question.deadline), ". Without an answer, ", fallback, "."),
-    answerForm(key, question.schema, (text, by) => {
-      const query = question.id === undefined ? { epoch, by } : { question: question.id, by };
-      return request("POST", `/tasks/${taskId}/input`, { text, query });
-    }),
+    question.deadline && h("p.note", null, deadlineText(question, question.deadline)),
+    answerForm(key, question.schema, answerSender(taskId, question, epoch)),
   );
+}
+
+/** @type {(question: Question, deadline: string) => unknown} */
+function deadlineText(question, deadline) {
+  if (Date.parse(deadline) <= now()) return "The deadline has passed.";
+  const fallback =
+    "otherwise" in question ? ["the answer is ", h("code", null, JSON.stringify(question.otherwise))] : "the task fails";
+  return ["The deadline is ", ago(deadline), ". Without an answer, ", fallback, "."];
+}
+
+/**
+ * Returns the recorded step of a question, if it has one. The id of a question asked through /suspend is above all step numbers.
+ * @type {(taskId: string, id: number | undefined, query?: object, signal?: AbortSignal) => Promise<Record<string, any> | undefined>}
+ */
+export async function stepOfQuestion(taskId, id, query = {}, signal = undefined) {
+  const steps = Number(id) < 2 ** 32 ? await find(`/tasks/${taskId}/steps`, { ...query, after: id }, signal) : null;
+  return steps?.items.find((/** @type {any} */ step) => step.question?.id === id);
+}
+
+/**
+ * Returns a function that sends an answer. It resolves to a sentence on the outcome, and whether that is bad.
+ * @type {(taskId: string, question: Question, epoch?: number) => (json: string, by: string) => Promise<[unknown, boolean]>}
+ */
+function answerSender(taskId, question, epoch) {
+  /** @type {Set<string>} The answers whose responses were lost, each with its name. */
+  const unconfirmed = new Set();
+  /** @type {(value: unknown, by: string | null | undefined) => string} */
+  const mark = (value, by) => JSON.stringify([value, signedIn() ? "" : (by ?? "")]);
+
+  /** @type {(conflict: Problem) => Promise<[unknown, boolean]>} */
+  async function explain(conflict) {
+    const step = await stepOfQuestion(taskId, question.id).catch(() => undefined);
+    const by = conflict.document.answered_by ?? step?.answered_by;
+    if (step?.timed_out) return ["The deadline had passed, so your answer was not used.", true];
+    const isOwn = step && by?.person === signedIn()?.person && unconfirmed.has(mark(step.result, by?.name));
+    if (isOwn)
+      return [["The answer that you sent before had arrived, and was used: ", JSON.stringify(step.result).slice(0, 200)], false];
+    if (!step && unconfirmed.size > 0)
+      return ["The question is closed. The answer that you sent before may have been used.", true];
+    const cause = answerer(by)
+      ? [h("bdi", null, answerer(by)), " answered first"]
+      : "The question was already answered or withdrawn";
+    return [[cause, ", so your answer was not used."], true];
+  }
+
+  return async (text, by) => {
+    const query = question.id === undefined ? { epoch, by } : { question: question.id, by };
+    try {
+      await request("POST", `/tasks/${taskId}/input`, { text, query });
+      return ["Your answer was sent.", false];
+    } catch (error) {
+      if (error instanceof Problem && error.status === 409) return explain(error);
+      if (error instanceof Problem && error.isUncertain) unconfirmed.add(mark(JSON.parse(text), by));
+      throw error;
+    }
+  };
 }
 
 /**
@@ -85,7 +137,7 @@ function yesOrNo(begin, submit) {
 /**
  * @param {string} key
  * @param {unknown} schema
- * @param {(json: string, by: string) => Promise<unknown>} post
+ * @param {(json: string, by: string) => Promise<[unknown, boolean]>} post
  */
 function answerForm(key, schema, post) {
   const beginDraft = () => form.toggleAttribute("data-draft", true);
@@ -109,10 +161,9 @@ function answerForm(key, schema, post) {
   );
 
   const inputs = () => /** @type {HTMLInputElement[]} */ ([...shown.node.querySelectorAll("input, select, textarea")]);
-  form.addEventListener("leave", saveDraft);
   restoreDraft();
 
-  /** Keeps what the user has entered while they sign in again at the provider. */
+  /** Keeps what the user has entered while they look at another page or sign in again. */
   function saveDraft() {
     const draft = { values: inputs().map(({ value, checked }) => ({ value, checked })), json: "", isJson: shown !== fields };
     try {
@@ -123,10 +174,7 @@ function answerForm(key, schema, post) {
 
   function restoreDraft() {
     const draft = JSON.parse(sessionStorage.getItem(`${DRAFT} ${key}`) ?? "null");
-    // Restore a draft only after the browser has returned from the sign-in provider. Restoring deletes the saved draft, so it
-    // would be lost if a redraw restored it before the browser left.
-    if (draft === null || hasDraft(key)) return;
-    sessionStorage.removeItem(`${DRAFT} ${key}`);
+    if (draft === null) return;
     beginDraft();
     // If the user had added items to a list, the draft has more values than the new form has inputs. Show it as JSON then.
     if (draft.isJson) showEditor(jsonControl("Answer as JSON", draft.values[0].value));
@@ -148,6 +196,7 @@ function answerForm(key, schema, post) {
     clearErrors(form);
     try {
       showEditor(shown === fields ? jsonControl("Answer as JSON", fields.read() ?? "") : fields);
+      saveDraft();
     } catch (error) {
       report(error);
     }
@@ -155,7 +204,11 @@ function answerForm(key, schema, post) {
 
   /** @param {Event} event */
   function oninput({ target }) {
-    if (target !== name) return beginDraft();
+    if (target !== name) {
+      beginDraft();
+      saveDraft();
+      return;
+    }
     localStorage.setItem(NAME, name.value);
     for (const other of document.querySelectorAll(".form-footer input")) {
       if (other !== name && other instanceof HTMLInputElement) other.value = name.value;
@@ -177,9 +230,9 @@ function answerForm(key, schema, post) {
     try {
       const json = shown.read();
       if (json === undefined) throw new InputError("The answer is empty. Enter or select one.", shown.node);
-      await post(json, name.value.trim());
+      say(...(await post(json, name.value.trim())));
       form.removeAttribute("data-draft");
-      say("Your answer was sent.");
+      sessionStorage.removeItem(`${DRAFT} ${key}`);
       reload();
     } catch (error) {
       send.removeAttribute("aria-disabled");
@@ -196,12 +249,8 @@ function answerForm(key, schema, post) {
         error.code === "missing_field" ? "This field is required." : error.message.replace(/\bthe body\b/, "the answer");
       return showError(controlAt(shown, error.document.field ?? "").node, message);
     }
-    if (error.status !== 409) return form.append(h("p.bad.form-error", { role: "alert" }, `Sending failed: ${error.message}`));
-    const winner = answerer(error.document.answered_by);
-    const cause = winner ? [h("bdi", null, winner), " answered first"] : "The question was already answered or withdrawn";
-    say([cause, ", so your answer was not used."], true);
-    form.removeAttribute("data-draft");
-    reload();
+    const advice = error.isUncertain ? " The answer may have arrived. It is safe to send it again." : "";
+    form.append(h("p.bad.form-error", { role: "alert" }, `Sending failed: ${error.message}.${advice}`));
   }
 
   return form;

@@ -19,6 +19,7 @@ export const live = {
   rows: [], // What the charts show, oldest first, at most `ROWS_MAX`.
   heardAt: null,
   connected: false,
+  hasLeader: true,
   problem: null, // Why there is no stream; `refused`: the node itself says so, as one does that has fenced itself.
   refused: false,
   skewMs: 0, // The node's clock minus this browser's.
@@ -36,11 +37,6 @@ export const reconnect = () => reading?.abort();
 /** Calls `heard(changed)` after every message: {kinds, tasks}, null when it may be anything, undefined for nothing new. */
 export const onNews = (heard) => listeners.add(heard);
 const tell = (changed) => listeners.forEach((heard) => heard(changed));
-
-/** Alerts as objects, whichever form the node gives them: {name, severity, since, summary} or a sentence. */
-export const alerts = (status) => (status?.alerts ?? []).map(
-  (alert) => (typeof alert === "string" ? { name: alert, severity: "warning", since: null, summary: "" } : alert),
-);
 
 /** The cluster's time now, in milliseconds. */
 export const now = () => Date.now() + live.skewMs;
@@ -102,7 +98,7 @@ function take(message) {
   live.rows = [...live.rows, ...told.rows.filter((row) => row[0] > newest)].slice(-ROWS_MAX);
   note(live.status, told.status);
   const observed = Date.parse(told.status.observed_at);
-  Object.assign(live, { status: told.status, heardAt: Date.now(), connected: true, problem: null });
+  Object.assign(live, { status: told.status, hasLeader: told.has_leader, heardAt: Date.now(), connected: true, problem: null });
   if (!Number.isNaN(observed)) live.skewMs = observed - live.heardAt;
   tell(first ? null : told.changed);
   return true;

@@ -8,14 +8,14 @@ import { here } from "./route.js";
  * @param {string} label
  * @param {string} prefix
  */
-export function prefixSearch(label, prefix = "") {
+export function prefixSearch(label, prefix = "", placeholder = "Name starts with…") {
   /** @param {SubmitEvent} event */
   function onsubmit(event) {
     event.preventDefault();
     const fields = new FormData(/** @type {HTMLFormElement} */ (event.target));
     location.hash = here({ prefix: String(fields.get("prefix")) });
   }
-  const input = { type: "search", name: "prefix", value: prefix, maxlength: 255, placeholder: "Name starts with…" };
+  const input = { type: "search", name: "prefix", value: prefix, maxlength: 255, placeholder };
   // `data-keep` stops a redraw from discarding what the user has typed.
   return h(
     "form.tools",
@@ -29,13 +29,14 @@ export function prefixSearch(label, prefix = "") {
  * @param {string} label
  * @param {Record<string, string>} query
  * @param {string | null} next The cursor of the next page.
+ * @param {string} name The cursor's parameter in the URL.
  */
-export function pageLinks(label, query, next) {
-  if (!query.cursor && !next) return null;
+export function pageLinks(label, query, next, name = "cursor") {
+  if (!query[name] && !next) return null;
   return h(
     "nav.pages",
     { key: "pages", "aria-label": label },
-    query.cursor && h("a", { href: here({ ...query, cursor: null }) }, "First"),
-    next && h("a", { href: here({ ...query, cursor: next }) }, "Next"),
+    query[name] && h("a", { href: here({ ...query, [name]: null }) }, "First"),
+    next && h("a", { href: here({ ...query, [name]: next }) }, "Next"),
   );
 }

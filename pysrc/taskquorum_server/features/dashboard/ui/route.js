@@ -33,13 +33,14 @@ function decoded(text) {
 }
 
 /**
- * Returns the URL of a view. Empty filters are left out.
+ * Returns the URL of a view in the current tenant, unless the query names another. Empty filters are left out.
  * @param {string} view
  * @param {Query} query
  */
 export function href(view, query = {}) {
   const given = new URLSearchParams(Object.entries(query).flatMap(([name, value]) => (value ? [[name, String(value)]] : [])));
-  return `#/${view}${given.size ? `?${given}` : ""}`;
+  if (!given.has("tenant")) given.set("tenant", tenant());
+  return `#/${view}?${given}`;
 }
 
 /**

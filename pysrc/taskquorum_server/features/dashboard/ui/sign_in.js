@@ -47,7 +47,6 @@ export async function start(beforeLeaving) {
   };
   for (const [name, value] of Object.entries(query)) url.searchParams.set(name, value);
   sessionStorage.setItem(PENDING, JSON.stringify(pending));
-  for (const form of document.querySelectorAll("form[data-draft]")) form.dispatchEvent(new Event("leave"));
   await beforeLeaving?.();
   location.assign(url);
   return leaving();

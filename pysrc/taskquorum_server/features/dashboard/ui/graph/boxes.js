@@ -16,6 +16,7 @@ import { agentsOf, periodsOf, workedMs } from "../run/periods.js";
  * @property {string} task_type
  * @property {string} status
  * @property {string | null} assigned_agent_id
+ * @property {string} [failed_on]
  * @property {number} progress
  * @property {string | null} started_at
  * @property {string | null} completed_at

@@ -13,7 +13,7 @@ import { drawOutput } from "./output.js";
 import { isGraph, totalsOf } from "./periods.js";
 import { keyOf, ownerOf } from "./rows.js";
 import { noted } from "./steps.js";
-import { hasStopped } from "./store.js";
+import { hasStopped, needsCaller } from "./store.js";
 import { errorSection, section, valueSection } from "./values.js";
 
 /** @import { Row } from "./rows.js" */
@@ -45,15 +45,22 @@ export function drawDetails(run, row) {
 }
 
 /**
+ * Returns whether a task cannot be retried by itself, so that the retry starts at the call that it is a part of.
+ * @type {(above: Row, row: Row) => boolean}
+ */
+const isTiedTo = (above, { step, task }) =>
+  Boolean(step) || needsCaller(task) || (task.status === "completed" && ENDED.has(above.task.status));
+
+/**
  * @param {Run} run
  * @param {Row} row
  */
 function actions(run, row) {
   const owner = ownerOf(row);
   if (!owner) return null;
-  // An awaited child cannot be retried by itself, so the retry starts at its parent's call.
   let [from, retried] = [row, owner];
-  while (retried.step) [from, retried] = [retried, /** @type {Row} */ (ownerOf(retried))];
+  for (let above = ownerOf(retried); above && isTiedTo(above, retried); above = ownerOf(above))
+    [from, retried] = [retried, above];
   return h(
     "p.tools",
     { key: "actions" },
@@ -70,6 +77,12 @@ function actions(run, row) {
       button("Send this signal…", () => sendSignal(row.task, row.step?.question.signal)),
     row.label === null && h("a.button", { href: `#/tasks/${row.task.id}` }, "Open task"),
   );
+}
+
+/** @param {Record<string, any>} step */
+function resultTitle(step) {
+  if (step.timed_out) return "Default, because nobody answered in time";
+  return step.question ? "Answer" : "Result";
 }
 
 /** @param {Focus | null} focus */
@@ -131,7 +144,7 @@ function stepDetails(run, row, focus) {
     !isModelCall &&
       step.status === "completed" &&
       row.kind !== "sleep" &&
-      valueSection(question ? "Answer" : "Result", step.result, task.tenant),
+      valueSection(resultTitle(step), step.result, task.tenant),
     !isModelCall && input !== undefined && valueSection(`Input${shortened}`, input, task.tenant),
     output,
   ];

@@ -51,6 +51,9 @@ function standing(row, why) {
 /** @param {Fields} one */
 function lack(one) {
   if (one.constraint === "failed_before") return one.detail;
+  if (one.constraint === "failing") return "paused, because it keeps failing this type";
+  if (one.constraint === "status") return `it is ${text(one.has)}`;
+  if (one.constraint === "task_type") return "it does not run this type";
   const name = [one.constraint.replaceAll("_", " "), one.name].filter(Boolean).join(" ");
   return one.needs === null || one.needs === undefined ? name : `${name}: ${text(one.has)} of ${text(one.needs)}`;
 }

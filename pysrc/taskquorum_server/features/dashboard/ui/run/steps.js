@@ -114,6 +114,7 @@ export function spanOf(step) {
  * @returns {[string, string]}
  */
 export function statusOf(step, hasTaskStopped, nowMs) {
+  if (step.timed_out) return ["timed out", "idle"];
   if (step.status === "completed") return [step.kind === "question" ? "answered" : "completed", "good"];
   if (step.status === "failed") return ["failed", "bad"];
   if (step.cancelled_after !== undefined) return ["cancelled", "idle"];

@@ -22,6 +22,9 @@ const FAILED = new Set(["failed", "parked"]);
 export const HELD = new Set(["assigned", "running", "cancelling"]);
 
 /** @param {Task} task */
+export const needsCaller = (task) => Boolean(task.awaited_by) && task.status !== "parked";
+
+/** @param {Task} task */
 export const hasStopped = (task) => ENDED.has(task.status) || task.status === "parked";
 
 /** @param {Task} task */
@@ -66,11 +69,11 @@ export class Run {
   }
 
   /**
-   * Returns false for a turn whose session would refuse a retry.
+   * Returns false for a task that only its caller can run again, and for a turn whose session would refuse a retry.
    * @param {Task} task
    */
   mayRetry(task) {
-    return !task.session || this.turn?.isRetryable === true;
+    return !needsCaller(task) && (!task.session || this.turn?.isRetryable === true);
   }
 
   get isPartial() {

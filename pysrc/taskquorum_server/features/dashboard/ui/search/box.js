@@ -71,6 +71,8 @@ function parse(text) {
   for (const [, typed = "", written] of text.replace(/[“”]/g, '"').matchAll(TERM)) {
     const [prefix, value] = [typed.toLowerCase(), unquoted(written)];
     const name = FILTERS.get(prefix)?.[0];
+    const [, unknown] = /^([a-z_]+):/i.exec(name ? "" : written) ?? [];
+    if (unknown) throw new Error(`${unknown}: is not a filter. Choose one from the menu, or put the text in quotes.`);
     if (!name) words.push(value);
     else if (!value) throw new Error(`Enter a value after ${prefix}:`);
     else if (query[name]) throw new Error(`Use ${prefix}: only once.`);

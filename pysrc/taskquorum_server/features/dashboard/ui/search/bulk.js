@@ -1,5 +1,5 @@
 // @ts-check
-// Retries or cancels all tasks that match a filter, after the user has confirmed their number.
+// Retries or cancels the tasks that match a filter. Only the tasks whose number the user has confirmed are changed.
 
 import { ask, say } from "../actions.js";
 import { send } from "../api.js";
@@ -11,6 +11,7 @@ import { describe, FAILED, UNFINISHED } from "./filter.js";
 
 /** @typedef {import("./filter.js").Filter} Filter */
 /** @typedef {keyof typeof ACTIONS} Action */
+/** @typedef {{id: string, error?: {detail: string}}} Item */
 
 const BATCH = 1_000;
 const PREVIEW_REQUESTS_MAX = 50;
@@ -44,19 +45,27 @@ export async function changeAll(action, filter) {
   if (isBusy) return;
   isBusy = true;
   const { verb, effect } = ACTIONS[action];
-  const body = { action, tenant: tenant(), filter: { ...filter, status: statusesFor(action, filter) } };
+  const body = { action, tenant: tenant(), limit: BATCH, filter: { ...filter, status: statusesFor(action, filter) } };
   try {
-    const { matched, isExact, createdBefore } = await preview(body);
-    if (matched === 0 && isExact) return say(`There is nothing to ${action}. No matching task has a status that allows it.`);
-    const tasks = `${isExact ? "" : "at least "}${plural(matched, "task")}`;
+    const { items, isCut } = await preview(body);
+    const ids = items.filter((item) => !item.error).map((item) => item.id);
+    const refused = describeRefusals(items, "cannot be changed");
+    const reason =
+      refused || (isCut ? "The search took too long. Add a filter." : "No matching task has a status that allows it.");
+    if (ids.length === 0) return say(`There is nothing to ${action}. ${reason}`, Boolean(refused));
+    const tasks = plural(ids.length, "task");
     const confirmed = await ask({
       title: `${verb} ${tasks}?`,
-      text: [`${effect} Tasks that are submitted from now on are not affected.`],
+      text: [
+        `${effect} Tasks that begin to match from now on are not affected.`,
+        refused,
+        isCut && "More tasks may match. Start again afterwards to change them.",
+      ].filter(Boolean),
       fields: [h("div.why", null, facts(describe(filter)))],
       act: `${verb} ${tasks}`,
       danger: action === "cancel",
     });
-    if (confirmed !== null) await apply(action, { ...body, filter: { ...body.filter, created_before: createdBefore } });
+    if (confirmed !== null) await apply(action, body, ids);
   } catch (error) {
     say(`The matching tasks could not be counted: ${/** @type {Error} */ (error).message}`, true);
   } finally {
@@ -65,42 +74,50 @@ export async function changeAll(action, filter) {
 }
 
 /**
- * Counts the matching tasks. `createdBefore` excludes the tasks that are submitted after the count.
- * @param {{filter: Record<string, unknown>}} body
+ * Lists the matching tasks, newest first.
+ * @param {object} body
  */
 async function preview(body) {
-  let [matched, cursor, createdBefore] = [0, undefined, body.filter.created_before];
-  for (let sent = 0; sent < PREVIEW_REQUESTS_MAX; sent += 1) {
-    const page = await send("POST", "/tasks/bulk", { ...body, dry_run: true, count: true, cursor });
-    if (matched === 0 && page.matched > 0) createdBefore = page.created_before ?? createdBefore;
-    matched += page.matched;
-    if (!page.more) return { matched, isExact: true, createdBefore };
+  /** @type {Item[]} */
+  const items = [];
+  let cursor;
+  for (let sent = 0; sent < PREVIEW_REQUESTS_MAX && cursor !== null; sent += 1) {
+    const page = await send("POST", "/tasks/bulk", { ...body, dry_run: true, cursor });
+    items.push(...page.items);
     cursor = page.next_cursor;
   }
-  return { matched, isExact: false, createdBefore };
+  return { items, isCut: cursor !== null };
 }
 
-/** @type {(action: Action, body: object) => Promise<void>} */
-async function apply(action, body) {
-  let [done, refused, firstRefusal, cursor] = [0, 0, "", undefined];
-  const progress = () => `${ACTIONS[action].past} ${plural(done, "task")}`;
+/** @type {(items: Item[], words: string) => string} */
+function describeRefusals(items, words) {
+  const [first, ...others] = items.filter((item) => item.error);
+  return first ? `${plural(1 + others.length, "task")} ${words}, such as ${short(first.id)}: ${first.error?.detail}` : "";
+}
+
+/** @type {(action: Action, body: object, ids: string[]) => Promise<void>} */
+async function apply(action, body, ids) {
+  /** @type {Item[]} */
+  const items = [];
+  const progress = () => `${ACTIONS[action].past} ${plural(items.filter((item) => !item.error).length, "task")}`;
   try {
-    do {
-      /** @type {{done: number, more: boolean, next_cursor: any, items: {id: string, error?: {detail: string}}[]}} */
-      const page = await send("POST", "/tasks/bulk", { ...body, limit: BATCH, cursor });
-      const refusals = page.items.filter((item) => item.error);
-      done += page.done;
-      refused += refusals.length;
-      if (refusals.length > 0) firstRefusal ||= `${short(refusals[0].id)}: ${refusals[0].error?.detail}`;
-      cursor = page.more ? page.next_cursor : undefined;
-      if (cursor) say(`${progress()} so far. Keep this page open.`);
-    } while (cursor);
+    // The oldest go first, because a graph would fail if its children were cancelled before it.
+    for (let end = ids.length; end > 0; end -= BATCH) {
+      if (items.length > 0) say(`${progress()} so far. Keep this page open.`);
+      items.push(...(await send("POST", "/tasks/bulk", { ...body, ids: ids.slice(Math.max(0, end - BATCH), end) })).items);
+    }
+    const refused = describeRefusals(items, "could not be changed");
+    const gone = ids.length - items.length;
     say(
-      refused ? `${progress()}. ${number(refused)} could not be changed, such as ${firstRefusal}` : `${progress()}.`,
-      refused > 0,
+      [`${progress()}.`, gone > 0 && `${number(gone)} no longer matched.`, refused].filter(Boolean).join(" "),
+      Boolean(refused),
     );
   } catch (error) {
-    say(`${progress()} before a request failed: ${/** @type {Error} */ (error).message}. Start again to change the rest.`, true);
+    const { message } = /** @type {Error} */ (error);
+    say(
+      `${progress()} before a request failed: ${message}. It may still have changed its tasks. Start again for the rest.`,
+      true,
+    );
   }
   reload();
 }

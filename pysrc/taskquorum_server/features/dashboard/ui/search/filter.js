@@ -66,7 +66,7 @@ export const isTopLevel = (query) => scopeOf(query) === "runs" && !namesTask(que
  * @param {import("../route.js").Query} changes
  */
 export function searchHref(query, changes) {
-  return href("tasks", { ...query, scope: scopeOf(query), cursor: null, tenant: tenant() !== "default" && tenant(), ...changes });
+  return href("tasks", { ...query, scope: scopeOf(query), cursor: null, ...changes });
 }
 
 /**

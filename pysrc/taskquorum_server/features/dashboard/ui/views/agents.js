@@ -1,15 +1,16 @@
 // Agents: what they declared and what was learned of them, their load, and what they hold.
 
-import { drainAgent, resumeAgent } from "../actions.js";
 import { devicesOf, Speeds, taskTypesOf } from "../agent_figures.js";
 import { get } from "../api.js";
 import { h } from "../dom.js";
 import { duration, level, number, percent } from "../format.js";
-import { agentLink, ago, bar, button, facts, marks, part, state, table, taskLink, taskState } from "../parts.js";
+import { drainAgent, resumeAgent } from "../operator_actions.js";
+import { agentLink, ago, bar, button, facts, marks, namedTask, part, state, table, taskState } from "../parts.js";
 import { boundTenant, href } from "../route.js";
 
 export const title = (data) => data?.agent?.agent_id ?? "Agents";
 export const kinds = ["agent", "task"];
+export const everyMs = 5_000; // Pauses end, and the drains of nodes change, without an event of these kinds.
 
 const PAGE = 200;
 
@@ -29,21 +30,32 @@ export async function load({ id, query }, signal) {
 export const draw = (data) => (data.agent ? one(data.agent) : list(data.page));
 
 const tool = (agent) =>
-  agent.status === "draining"
+  agent.status === "draining" || agent.stays_drained
     ? button("End drain…", () => resumeAgent(agent), { "aria-label": `End the drain of ${agent.agent_id}` })
     : ["up", "suspect", "cordoned"].includes(agent.status) && button("Drain…", () => drainAgent(agent), { "aria-label": `Drain ${agent.agent_id}` });
 
-const slots = (agent) => agent.resources.slots ?? 1;
+function slots(agent, words = "") {
+  const [used, all] = [agent.used.slots ?? 0, agent.resources.slots ?? 1];
+  return bar(used / all, `${number(used)} of ${number(all)}${words}`);
+}
+
+/** An agent's status, with the reasons why it gets no work that the status does not tell. */
+function standing(agent, learned) {
+  const paused = learned?.paused_task_types ?? [];
+  const reasons = [
+    agent.node_is_draining && `Gets no work, because ${agent.node_id} is being drained`,
+    agent.stays_drained && agent.status !== "draining" && "Stays drained when it returns",
+    paused.length > 0 && `Paused for ${paused.join(", ")}, which it keeps failing`,
+  ];
+  return [state(agent.status), reasons.map((reason) => reason && h("div.wrapped.note", null, reason))];
+}
 
 function list(page) {
   speeds.want(page.items);
   const columns = [
     { name: "Agent", cell: (agent) => h("div.wrapped", null, agentLink(agent.agent_id)) },
-    { name: "Status", cell: (agent) => state(agent.status) },
-    {
-      name: "Slots",
-      cell: (agent) => bar(agent.held.length / slots(agent), `${number(agent.held.length)} of ${number(slots(agent))}`),
-    },
+    { name: "Status", cell: (agent) => standing(agent, speeds.learned(agent)) },
+    { name: "Slots", cell: (agent) => slots(agent) },
     { name: "Task types", from: "s", cell: taskTypesOf },
     { name: "Capabilities", from: "m", cell: (agent) => h("div.wrapped", null, marks(agent.capabilities, level)) },
     { name: "Median time", from: "m", cell: (agent) => speeds.draw(agent) },
@@ -82,8 +94,8 @@ function one(agent) {
     h(
       "div.headline",
       { key: "state" },
-      state(agent.status),
-      bar(agent.held.length / slots(agent), `${number(agent.held.length)} of ${number(slots(agent))} slots in use`),
+      standing(agent, learned),
+      slots(agent, " slots in use"),
       h("span.tools", null, tool(agent)),
     ),
     facts([
@@ -139,7 +151,7 @@ function capabilities(agent) {
 function leases(agent) {
   const rows = [...agent.held, ...agent.fetched_ahead.map((task) => ({ ...task, status: "prefetched" }))];
   const columns = [
-    { name: "Task", cell: (task) => taskLink(task.task_id) },
+    { name: "Task", cell: namedTask },
     { name: "Status", cell: (task) => taskState(task) },
     { name: "Epoch", num: true, cell: (task) => number(task.epoch) },
   ];

@@ -1,20 +1,23 @@
 // Budgets, with their open questions and what is spent and reserved of them, and the quotas of providers.
 
-import { grantBudget, refuseBudget } from "../actions.js";
 import { enc, get } from "../api.js";
 import { h } from "../dom.js";
 import { exactly, number } from "../format.js";
 import { pageLinks, prefixSearch } from "../name_list.js";
+import { grantBudget, refuseBudget } from "../operator_actions.js";
 import { ago, bar, button, part, quantity, state, table } from "../parts.js";
 import { href, tenant } from "../route.js";
 
 export const title = "Budgets and quotas";
 export const kinds = ["budget", "quota", "task"];
 
-export async function load({ query: { cursor, prefix } }, signal) {
+export async function load({ query: { cursor, prefix, quotas_cursor } }, signal) {
   const query = { tenant: tenant(), limit: 200, consistency: "local" };
-  const [budgets, quotas] = await Promise.all([get("/budgets", { ...query, cursor, prefix }, signal), get("/quotas", query, signal)]);
-  return { budgets: budgets.items, next: budgets.next_cursor, quotas: quotas.items };
+  const [budgets, quotas] = await Promise.all([
+    get("/budgets", { ...query, cursor, prefix }, signal),
+    get("/quotas", { ...query, cursor: quotas_cursor }, signal),
+  ]);
+  return { budgets: budgets.items, next: budgets.next_cursor, quotas };
 }
 
 const amount = (row, name) => name in row.of && quantity(row.of[name], row.unit, row.currency, row.unit === "money" ? row.currency : "");
@@ -85,10 +88,11 @@ export function draw({ budgets, next, quotas }, { query }) {
       table({
         caption: "Quotas",
         columns: limits,
-        rows: quotas,
+        rows: quotas.items,
         key: (quota) => quota.id,
         empty: `The tenant ${tenant()} has no quotas.`,
       }),
+      pageLinks("Pages of quotas", query, quotas.next_cursor, "quotas_cursor"),
     ),
   ];
 }

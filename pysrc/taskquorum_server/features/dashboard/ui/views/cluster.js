@@ -1,11 +1,11 @@
 // The cluster at a glance: who leads, whether all agree, what it does, and who sees whom.
 
-import { drainNode, resumeNode, transferLeader } from "../actions.js";
 import { find } from "../api.js";
 import { chart, THROUGHPUT } from "../chart.js";
 import { h } from "../dom.js";
 import { clock, micros, number, percent, plural } from "../format.js";
 import { live } from "../live.js";
+import { drainNode, resumeNode, transferLeader } from "../operator_actions.js";
 import { ENDED, ago, bar, button, marks, part, state, table } from "../parts.js";
 import { ASSIGNMENT } from "./activity.js";
 
@@ -72,7 +72,7 @@ function nodes(status) {
       name: "Node",
       cell: (node) => h("b", null, node.node_id, node.node_id === live.nodeId && h("span.muted.from-s", null, " this node")),
     },
-    { name: "Status", cell: (node) => state(node.status) },
+    { name: "Status", cell: (node) => [state(node.status), node.lagging && h("div.wrapped.note", null, node.lagging)] },
     { name: "Role", cell: (node) => (node.node_role === "leader" ? h("b.accent", null, "leader") : node.node_role) },
     { name: "Lag", num: true, from: "s", cell: (node) => (node.node_id === status.leader ? "0" : number(node.lag)) },
     { name: "Load", num: true, from: "s", cell: (node) => percent(node.load_factor) },

@@ -1,13 +1,15 @@
 // Conflicts: who clashed over what, who won, and why.
 
-import { decideConflict } from "../actions.js";
-import { get } from "../api.js";
+import { ask, choice, field, say } from "../actions.js";
+import { enc, get, request } from "../api.js";
 import { h } from "../dom.js";
-import { ago, button, state, taskLink } from "../parts.js";
-import { href, tenant } from "../route.js";
+import { short } from "../format.js";
+import { ago, button, namedTask, state, taskLink } from "../parts.js";
+import { drawAffected, livePreview } from "../preview.js";
+import { href, reload, tenant } from "../route.js";
 
 export const title = "Conflicts";
-export const kinds = ["conflict"];
+export const kinds = ["conflict", "task"];
 
 const KINDS = ["resource", "dependency", "timing", "state"];
 
@@ -20,7 +22,7 @@ export const load = ({ query }, signal) => get(
 export function draw(page, { query }) {
   const link = (name, kind) => h(
     "a.button",
-    { href: href("conflicts", { kind }), "aria-current": (query.kind ?? null) === kind ? "true" : null },
+    { href: href("conflicts", { kind, open: query.open }), "aria-current": (query.kind ?? null) === kind ? "true" : null },
     name,
   );
   return [
@@ -29,10 +31,11 @@ export function draw(page, { query }) {
       { key: "filter", "aria-label": "Kinds of conflicts" },
       link("all", null),
       KINDS.map((kind) => link(kind, kind)),
+      h("a.button", { href: href("conflicts", { kind: query.kind, open: !query.open }), "aria-current": query.open && "true" }, "only open"),
     ),
     page.items.length
       ? h("ol.cards", { key: "conflicts" }, page.items.map(one))
-      : h("p.empty", { key: "none" }, query.kind ? `There are no ${query.kind} conflicts.` : `The tenant ${tenant()} has no conflicts.`),
+      : h("p.empty", { key: "none" }, query.kind || query.open ? `There are no ${[query.open && "open", query.kind].filter(Boolean).join(" ")} conflicts.` : `The tenant ${tenant()} has no conflicts.`),
     page.next_cursor && h(
       "nav.pages",
       { key: "pages", "aria-label": "Pages of conflicts" },
@@ -41,7 +44,49 @@ export function draw(page, { query }) {
   ];
 }
 
-const party = (one) => (one.task_id ? taskLink(one.task_id) : (one.name ?? "unknown"));
+function party(one) {
+  if (one.task_type) return namedTask(one);
+  return one.task_id ? taskLink(one.task_id) : (one.name ?? "unknown");
+}
+
+/** The first party of an open conflict waits. The other may only be ahead of it in the queue, so the holder is shown instead. */
+const standing = ({ parties: [waiter], holder, subject }) => [
+  h("li", { key: "waiter" }, party(waiter), h("b", null, " waits")),
+  holder && h("li", { key: "holder" }, namedTask(holder), h("b.accent", null, " holds it")),
+  h("li", { key: "all" }, h("a", { href: href("locks", { prefix: subject }) }, "All holders and waiters")),
+];
+
+/** The decision is about the waiting task: it goes first, keeps waiting, or is cancelled. */
+async function decide({ id, subject, parties: [waiter, other] }) {
+  const name = `${waiter.task_name ?? waiter.task_type} ${short(waiter.task_id)}`;
+  const decisions = [
+    [`${name} keeps waiting`, other, "wait"],
+    [`Cancel ${name}`, other, "cancel"],
+    [`${name} goes first, and the tasks in its way wait`, waiter, "wait"],
+    [`${name} goes first, and the tasks in its way restart after a pause`, waiter, "rollback"],
+    [`${name} goes first, and the tasks in its way are cancelled`, waiter, "cancel"],
+  ];
+  const select = choice("decision", decisions.map(([text], at) => [String(at), text]));
+  const chosen = () => ({ winner: decisions[select.value][1].task_id, loser: decisions[select.value][2] });
+  const [path, query] = [`/conflicts/${enc(id)}`, { tenant: tenant() }];
+  const load = () => get(`${path}/preview`, { ...query, ...chosen() });
+  const first = await load().catch((error) => say(`The conflict cannot be decided: ${error.message}`, true));
+  if (!first) return;
+  const plan = livePreview(first, load, (preview) => drawAffected(preview, "No task is cancelled or interrupted."));
+  select.onchange = plan.refresh;
+  const done = await ask({
+    title: `Decide the conflict over ${subject || "these resources"}?`,
+    text: ["The conflict is recorded as decided by an operator."],
+    fields: [field("Decision", select), plan.element],
+    act: "Decide",
+    danger: true,
+    wide: true,
+    submit: () => plan.confirm((preview) => request("POST", `${path}/resolve`, { query, body: { ...chosen(), preview } })),
+  });
+  if (done === null) return;
+  say(`Decided: ${decisions[select.value][0]}.`);
+  reload();
+}
 
 function one(conflict) {
   const { policy } = conflict;
@@ -63,11 +108,13 @@ function one(conflict) {
     h(
       "ul.parties",
       null,
-      conflict.parties.map((one, at) => h("li", { key: at }, party(one), won(one) && h("b.accent", null, " won"))),
+      conflict.open
+        ? standing(conflict)
+        : conflict.parties.map((one, at) => h("li", { key: at }, party(one), won(one) && h("b.accent", null, " won"))),
     ),
     h("p", null, conflict.why),
     conflict.open && conflict.parties.filter((one) => one.task_id).length > 1
-      && button("Decide…", () => decideConflict(conflict, tenant())),
+      && h("p.tools", null, button("Decide…", () => decide(conflict))),
     h(
       "details",
       null,

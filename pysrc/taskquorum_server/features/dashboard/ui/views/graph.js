@@ -191,7 +191,7 @@ function group(box, { id, query }) {
     { name: "Task", cell: (task) => taskLink(task.id) },
     { name: "Name", fill: true, cell: (task) => h("bdi.clipped", { title: task.name }, task.name ?? "–") },
     { name: "Status", cell: (task) => taskState(task) },
-    { name: "Agent", from: "s", cell: (task) => agentLink(task.assigned_agent_id) },
+    { name: "Agent", from: "s", cell: (task) => agentLink(task.assigned_agent_id ?? task.failed_on) },
     { name: "Last attempt", num: true, from: "s", cell: (task) => duration(between(task.started_at, task.completed_at)) },
   ];
   const rows = tasks.slice((page - 1) * GROUP_PAGE, page * GROUP_PAGE);

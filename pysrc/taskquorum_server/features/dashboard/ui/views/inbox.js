@@ -1,11 +1,11 @@
 // @ts-check
 // Lists the open questions with their forms, and the requests of exhausted budgets.
 
-import { grantBudget, refuseBudget } from "../actions.js";
 import { find, get } from "../api.js";
 import { h } from "../dom.js";
 import { exactly } from "../format.js";
-import { answerer, hasDraft, questionForm, questionKey } from "../forms_question.js";
+import { answerer, hasDraft, questionForm, questionKey, stepOfQuestion } from "../forms_question.js";
+import { grantBudget, refuseBudget } from "../operator_actions.js";
 import { ago, button, part, taskLink } from "../parts.js";
 import { href, redraw, tenant } from "../route.js";
 
@@ -56,9 +56,9 @@ export async function load({ query: { cursor } }, signal) {
 async function whyClosed({ task_id, question: { id } }, signal) {
   const task = await find(`/tasks/distributed/${task_id}`, { consistency: "local" }, signal);
   if (task?.questions?.some((/** @type {{id: number}} */ open) => open.id === id)) return undefined;
-  // The id of a question asked through /suspend is larger than any step number.
-  const steps = Number(id) < 2 ** 32 ? await find(`/tasks/${task_id}/steps`, { after: id, consistency: "local" }, signal) : null;
-  const winner = answerer(steps?.items.find((/** @type {any} */ step) => step.question?.id === id)?.answered_by);
+  const step = await stepOfQuestion(task_id, id, { consistency: "local" }, signal);
+  if (step?.timed_out) return "The deadline has passed without an answer.";
+  const winner = answerer(step?.answered_by);
   return winner ? `${winner} has answered this question.` : "This question was answered or withdrawn.";
 }
 
@@ -109,6 +109,7 @@ const budgetCard = (budget) =>
 /** @type {(inbox: Inbox, place: Place) => unknown[]} */
 export function draw(inbox, { query: { cursor } }) {
   const { questions, budget_requests: budgets, next_cursor: next } = inbox;
+  const none = `No task of the tenant ${tenant()} is waiting for an answer.`;
   return [
     part(
       "Questions",
@@ -119,7 +120,7 @@ export function draw(inbox, { query: { cursor } }) {
             null,
             questions.map((item) => questionCard(item, inbox)),
           )
-        : h("p.empty", null, `No task of the tenant ${tenant()} is waiting for an answer.`),
+        : h("p.empty", null, cursor || next ? "This page has no questions. Other pages may have some." : none),
       (cursor || next) &&
         h(
           "nav.pages",

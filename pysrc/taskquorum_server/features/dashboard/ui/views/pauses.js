@@ -2,7 +2,7 @@
 // Lists the pauses that keep tasks from being assigned, and creates and ends them.
 
 import { act, ask, choice, field, say } from "../actions.js";
-import { enc, get, request, send } from "../api.js";
+import { enc, get, request } from "../api.js";
 import { h } from "../dom.js";
 import { button, table } from "../parts.js";
 import { href, reload } from "../route.js";
@@ -41,13 +41,16 @@ async function create() {
           ["all", "All tasks"],
         ]),
       ),
-      field("Value", h("input", { name: "value", autocomplete: "off", dir: "auto" }), "Leave this empty to pause all tasks."),
+      field("Value", h("input", { name: "value", autocomplete: "off", dir: "auto" }), 'It is not needed for "All tasks".'),
       field("Reason", h("input", { name: "reason", autocomplete: "off", dir: "auto" })),
     ],
     act: "Pause",
     submit({ id, by, value, reason }) {
       if (by !== "all" && !value.trim()) throw new Error('The value is empty. Enter a value, or select "All tasks".');
-      return send("PUT", `/pauses/${enc(id.trim())}`, { [by]: by === "all" || value.trim(), reason });
+      const body = { [by]: by === "all" || value.trim(), reason };
+      return request("PUT", `/pauses/${enc(id.trim())}`, { body, headers: { "If-None-Match": "*" } }).catch((error) => {
+        throw error.status === 412 ? new Error(`The pause ${id.trim()} exists already. Choose another name.`) : error;
+      });
     },
   });
   if (created === null) return;

@@ -6,7 +6,9 @@ import { enc, find, get, Problem, request } from "../api.js";
 import { h } from "../dom.js";
 import { between, duration, moment, NONE, number } from "../format.js";
 import { ago, button, facts, json, part, state, table, taskLink } from "../parts.js";
+import { drawAffected, livePreview } from "../preview.js";
 import { href, reload, tenant } from "../route.js";
+import { idempotencyKey } from "../task_dialogs.js";
 
 /**
  * @typedef {{id: string, task: {task_type?: string, template?: string}, cron?: string | null, every_ms?: number | null,
@@ -150,7 +152,6 @@ const remove = (schedule) =>
 const ACTIONS = {
   pause: ["Pause", "The schedule submits no tasks until it is resumed. Its unfinished runs continue.", "is paused"],
   resume: ["Resume", "The schedule continues at its next due time. The due times in between are skipped.", "is active again"],
-  run: ["Run", "An extra run is submitted now. It starts when the earlier runs have ended.", "has submitted an extra run"],
 };
 
 /** @type {(schedule: Schedule, verb: keyof typeof ACTIONS) => unknown} */
@@ -161,6 +162,28 @@ function change({ id }, verb) {
     () => request("POST", `/schedules/${enc(id)}/${verb}`, { query: { tenant: tenant() } }),
     () => `The schedule ${id} ${done}.`,
   );
+}
+
+/** @param {Schedule} schedule */
+async function runNow({ id }) {
+  const [path, query] = [`/schedules/${enc(id)}`, { tenant: tenant() }];
+  const load = () => get(`${path}/preview`, query);
+  const first = await load().catch((error) => say(`The schedule cannot run now: ${error.message}`, true));
+  if (!first) return;
+  const plan = livePreview(first, load, (preview) =>
+    drawAffected(preview, "No run is cancelled. It starts when the earlier runs have ended."),
+  );
+  const headers = { "Idempotency-Key": idempotencyKey() };
+  const done = await ask({
+    title: `Run the schedule ${id}?`,
+    text: ["An extra run is submitted now."],
+    fields: [plan.element],
+    act: "Run",
+    submit: () => plan.confirm((preview) => request("POST", `${path}/run`, { query, headers, body: { preview } })),
+  });
+  if (done === null) return;
+  say(`The schedule ${id} has submitted an extra run.`);
+  reload();
 }
 
 /** @type {(data: Data, place: Place) => unknown[]} */
@@ -234,7 +257,7 @@ function drawOne(schedule, runs) {
       h(
         "span.tools",
         null,
-        button("Run now…", () => change(schedule, "run")),
+        button("Run now…", () => runNow(schedule)),
         schedule.paused ? button("Resume…", () => change(schedule, "resume")) : button("Pause…", () => change(schedule, "pause")),
         button("Edit…", () => edit(schedule)),
         button("Delete…", () => remove(schedule), { class: "danger" }),
@@ -244,7 +267,7 @@ function drawOne(schedule, runs) {
     schedule.paused && h("p.muted", { key: "paused" }, "The schedule is paused."),
     facts([
       ["When", timing(schedule)],
-      ["Next run", schedule.next_at ? [moment(schedule.next_at), h("br", null), ago(schedule.next_at)] : NONE],
+      ["Next run", schedule.next_at ? [`${moment(schedule.next_at)} (your time)`, h("br", null), ago(schedule.next_at)] : NONE],
       ["Last run was due", moment(schedule.last_at)],
       ["Owed runs", schedule.owed?.length ? schedule.owed.map((due) => h("div", { key: due }, moment(due))) : NONE],
       ["Dropped runs", number(schedule.dropped ?? 0)],
@@ -253,7 +276,7 @@ function drawOne(schedule, runs) {
     ]),
     part(
       "Latest runs",
-      { note: "These are the tasks of the last 20 due times." },
+      { note: "Up to 20 runs are listed." },
       table({
         caption: "Latest runs",
         columns,

@@ -1,7 +1,7 @@
 // @ts-check
 // The run view: a task with its steps, waits and children as a tree, and the details of the row that the URL selects.
 
-import { cancelTask, rescheduleTask, retryTask } from "../actions.js";
+import { cancelTask, rescheduleTask } from "../actions.js";
 import { h } from "../dom.js";
 import { duration, number, plural } from "../format.js";
 import { questionForm } from "../forms_question.js";
@@ -29,7 +29,7 @@ import { isGraph } from "../run/periods.js";
 import { keyOf, rowsOf } from "../run/rows.js";
 import { drawCandidates, drawEvents } from "../run/scheduling.js";
 import { drawSplit } from "../run/split.js";
-import { HELD, hasStopped, Run } from "../run/store.js";
+import { HELD, hasStopped, needsCaller, Run } from "../run/store.js";
 import { drawTree, scrollToRow } from "../run/tree.js";
 
 /** @import { Place } from "../route.js" */
@@ -188,14 +188,15 @@ function layouts(place) {
 /** @param {Run} run */
 function tools(run) {
   const task = run.root;
-  const retry = () => (task.steps ? rewind(task, null, false, run.currency) : retryTask(task));
+  const hasFailed = ["parked", "failed"].includes(task.status);
   return h(
     "span.tools",
     null,
     run.turn?.previous && h("a.button", { href: `#/tasks/${run.turn.previous}` }, "Previous turn"),
     run.turn?.next && h("a.button", { href: `#/tasks/${run.turn.next}` }, "Next turn"),
     (task.join || task.parent_task_id || task.dependencies.length > 0) && h("a.button", { href: `#/graphs/${task.id}` }, "Graph"),
-    ["parked", "failed"].includes(task.status) && run.mayRetry(task) && button("Retry…", retry),
+    hasFailed && run.mayRetry(task) && button("Retry…", () => rewind(task, null, false, run.currency)),
+    hasFailed && needsCaller(task) && h("a.button", { href: `#/tasks/${task.awaited_by.task_id}` }, "Retry from its caller"),
     RESCHEDULABLE.has(task.status) && !task.cancel_requested && button("Reschedule…", () => rescheduleTask(task)),
     !ENDED.has(task.status) && !isGraph(task) && button("Send signal…", () => sendSignal(task)),
     ENDED.has(task.status) &&

@@ -184,7 +184,7 @@ function list(page, query) {
     { name: "Status", cell: (task) => taskState(task) },
     { name: "Detail", from: "m", fill: true, cell: detail },
     { name: "Labels", from: "l", cell: (task) => marks(task.labels) },
-    { name: "Agent", from: "xl", cell: (task) => agentLink(task.assigned_agent_id) },
+    { name: "Agent", from: "xl", cell: (task) => agentLink(task.assigned_agent_id ?? task.failed_on) },
     { name: "Priority", num: true, from: "xl", cell: (task) => number(task.priority) },
     { name: "Attempts", num: true, from: "xl", cell: (task) => number(task.attempts) },
     { name: "Age", num: true, cell: (task) => ago(task.created_at) },
