@@ -146,6 +146,9 @@ def _twin(method: Method, owner: str, overloaded: bool) -> str:
         return _definition(method, returns, "...")
     if isinstance(method, ast.FunctionDef):
         return _definition(method, returns, f"{result}{call}" if owner == "Transaction" else f"return {call}.bind(self._run)")
+    if method.name == "search":  # Crossing to the client's thread costs more than a task, so it is done once for each page.
+        pages = "self._iterate(self.aio._search_pages(**filters))"
+        return _definition(method, returns.removeprefix("Async"), f"return (task for page in {pages} for task in page)")
     if returns.startswith("AsyncIterator["):
         start = "from_revision = self._watch_start(from_revision)\n" if method.name == "watch" else ""
         return _definition(method, returns.removeprefix("Async"), f"{start}return self._iterate({call})")

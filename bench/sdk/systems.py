@@ -57,7 +57,10 @@ def _nodes(seconds: float) -> Iterator[Servers]:
     # A run that is shorter than a minute flushes more often, so that it still contains the cost of flushing.
     cluster = WarmCluster(3, settings=f"[node]\nflush_dirty_ms = {max(100, round(1000 * min(FLUSH_EVERY_S, seconds / 2)))}\n")
     with cluster:
-        yield Servers(cluster.servers, [node.pid for node in cluster.alive])
+        # The client of NATS also talks to the server that leads.
+        leader = cluster.leader()
+        urls = [leader.url, *(node.url for node in cluster.alive if node is not leader)]
+        yield Servers(",".join(urls), [node.pid for node in cluster.alive])
 
 
 @contextlib.contextmanager

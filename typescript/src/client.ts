@@ -5,8 +5,9 @@ import { download, exchange, fit, INLINE_BYTES_MAX, upload } from "./blobs.ts";
 import { type TaskId, type TaskType, typeOf } from "./definitions.ts";
 import { Budgets, Documents, Schedules } from "./documents.ts";
 import type { TaskEvent } from "./events.ts";
-import { decode, encode, type StoredBlob } from "./json.ts";
+import { decode, encode, Raw, type StoredBlob } from "./json.ts";
 import { type Abortable, type Call, type Connection, Link, type Query, type Request } from "./link.ts";
+import { MergedSubmits } from "./merging.ts";
 import { LongPolls, WAIT_MS } from "./polls.ts";
 import { readChanged, readItems, readSession, type Session, type SessionItems } from "./sessions.ts";
 import { traceHeaders } from "./telemetry.ts";
@@ -41,10 +42,12 @@ export class Client {
   readonly schedules: Schedules;
   readonly #link: Link;
   readonly #longPolls: LongPolls;
+  readonly #submits: MergedSubmits;
 
   constructor(connection: Connection | string = {}) {
     this.#link = new Link(typeof connection === "string" ? { servers: connection } : connection);
     this.#longPolls = new LongPolls(this.#link);
+    this.#submits = new MergedSubmits(this.#link);
     this.budgets = new Budgets(this.#link, "budgets");
     this.quotas = new Documents(this.#link, "quotas");
     this.schedules = new Schedules(this.#link, "schedules");
@@ -61,7 +64,12 @@ export class Client {
     const id = fields.id ?? (fields.idempotency_key === undefined ? newId() : undefined);
     const task_data = data === undefined ? data : await fit(this.#link, call, encode(data, `${call.name}: the data`, this.#link));
     const task = { ...fields, id, tenant, task_type: type, task_data };
-    return this.#send(call, { method: "POST", path: "/tasks/distributed", headers: traceHeaders(), isSafe: true }, task);
+    const [text, headers] = [encode(task, `${call.name}: the value`, this.#link), traceHeaders()];
+    const request = { method: "POST", path: "/tasks/distributed", headers, isSafe: true };
+    const alone = () => this.#send<wire.Submitted>(call, request, new Raw(text));
+    // A traced submit needs a request of its own for its headers.
+    const mayMerge = id !== undefined && headers.traceparent === undefined;
+    return (await (mayMerge ? this.#submits.submit(text, signal, alone) : alone())) as Submitted<Result>;
   }
 
   /** Returns the current state of a task. */
@@ -95,7 +103,8 @@ export class Client {
     { until, signal }: { until?: Task["status"] } & Abortable = {},
   ): Promise<Task<Result, Data>> {
     const call = { ...describe("wait", id, signal), isPatient: true };
-    const read = async (waitMs: number) => {
+    const read = async (waitMs: number, settled?: object) => {
+      if (settled !== undefined) return { task: settled as Task<Result, Data>, hasReached: false };
       const request = { method: "GET", path: path`/tasks/distributed/${id}`, query: { wait_ms: waitMs, until }, waitMs };
       const sentAt = performance.now();
       const task = await this.#send<Task<Result, Data>>(call, request);

@@ -35,14 +35,18 @@ export class LongPolls {
     this.#shared = new SharedWaits(link, WAIT_MS);
   }
 
-  /** Runs one round of a wait. `read` gets the time that its request may wait on the node, which can be 0. */
-  async turn<T>({ id, until, signal, isFirst }: Wait, read: (waitMs: number) => Promise<T>): Promise<T> {
+  /**
+   * Runs one round of a wait. `read` gets the time that its request may wait on the node, which can be 0. If it also gets the
+   * `settled` task from a shared request, it needs no request.
+   */
+  async turn<T>({ id, until, signal, isFirst }: Wait, read: (waitMs: number, settled?: object) => Promise<T>): Promise<T> {
     // A status can pass between two checks, so only a held request is sure to see it.
     if (until !== undefined) return this.#hold(() => read(WAIT_MS));
     const canShare = id !== undefined && this.#shared.accepts(id);
     if (this.#held < (canShare ? SHARING_FROM : HELD_MAX)) return this.#hold(() => read(WAIT_MS));
-    if (canShare) await this.#shared.wait(id, signal);
-    else if (!isFirst) await this.#pause(signal);
+    const settled = canShare ? await this.#shared.wait(id, signal) : undefined;
+    if (settled !== undefined) return read(0, settled);
+    if (!canShare && !isFirst) await this.#pause(signal);
     return this.#check(() => read(0), signal);
   }
 

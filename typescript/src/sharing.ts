@@ -12,7 +12,7 @@ const REST_MS = 10_000;
 const UUID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 
 interface Group {
-  waits: Set<{ id: string; end: () => void }>;
+  waits: Set<{ id: string; end: (task?: object) => void }>;
   request?: AbortController;
 }
 
@@ -31,19 +31,23 @@ export class SharedWaits {
     return UUID.test(id) && performance.now() >= this.#restingUntil;
   }
 
-  /** Returns when the task has settled or is unknown, the shared request has failed, or the signal is aborted. */
-  wait(id: string, signal?: AbortSignal): Promise<void> {
+  /**
+   * Returns the task when it has settled. Returns undefined if the caller must read it, because it is unknown or refers to a blob,
+   * the shared request has failed, or the signal is aborted.
+   */
+  wait(id: string, signal?: AbortSignal): Promise<object | undefined> {
     signal?.throwIfAborted();
     const group: Group = [...this.#groups].find(({ waits }) => waits.size < GROUP_MAX) ?? { waits: new Set() };
     return new Promise((resolve) => {
-      const end = (): void => {
-        signal?.removeEventListener("abort", end);
+      const abort = (): void => end();
+      const end = (task?: object): void => {
+        signal?.removeEventListener("abort", abort);
         group.waits.delete(wait);
         if (group.waits.size === 0) group.request?.abort();
-        resolve();
+        resolve(task);
       };
       const wait = { id: id.toLowerCase(), end };
-      signal?.addEventListener("abort", end);
+      signal?.addEventListener("abort", abort);
       group.waits.add(wait);
       group.request?.abort();
       if (!this.#groups.has(group)) void this.#serve(group);
@@ -67,8 +71,13 @@ export class SharedWaits {
     try {
       const found = await exchange<{ items: { id: string }[]; unknown: string[] }>(this.#link, call, request, body, false);
       const ended = new Set([...found.items.map(({ id }) => id), ...found.unknown]);
+      const whole = found.items.filter((task) => !refersToBlob(task, this.#link.blobField));
+      const unclaimed = new Map(whole.map((task) => [task.id, task]));
       for (const wait of group.waits) {
-        if (ended.has(wait.id)) wait.end();
+        if (!ended.has(wait.id)) continue;
+        wait.end(unclaimed.get(wait.id));
+        // A caller may change its result, so a second wait for this task reads its own copy.
+        unclaimed.delete(wait.id);
       }
     } catch {
       if (call.signal.aborted) return;
@@ -77,4 +86,9 @@ export class SharedWaits {
       for (const wait of group.waits) wait.end();
     }
   }
+}
+
+function refersToBlob(value: unknown, field: string): boolean {
+  if (typeof value !== "object" || value === null) return false;
+  return field in value || Object.values(value).some((part) => refersToBlob(part, field));
 }

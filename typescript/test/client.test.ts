@@ -24,6 +24,35 @@ test("a Python agent gets and returns exact values", async () => {
   assert.deepEqual((await run("echo", lookalike)).result, lookalike);
 });
 
+test("concurrent submits and waits share requests, and each gets its own result or error", async () => {
+  let requests = 0;
+  const send: typeof fetch = (address, options) => {
+    requests += 1;
+    return fetch(address, options);
+  };
+  const counted = new Client({ servers, fetch: send });
+  const data = Array.from({ length: 400 }, (_, at) => (at === 399 ? "ü".repeat(1_500_000) : at));
+  const submits = data.map((value) => counted.submit("echo", value));
+  const refused = counted.submit("echo", 0, { dependencies: [crypto.randomUUID()] });
+  const aborted = new AbortController();
+  const withdrawn = counted.submit("echo", 0, { signal: aborted.signal, labels: { withdrawn: "yes" } });
+  aborted.abort();
+  await Promise.all([assert.rejects(refused, /at \/dependencies\/0/), assert.rejects(withdrawn, { name: "AbortError" })]);
+  const submitted = await Promise.all(submits);
+  const tasks = await Promise.all(submitted.map(({ id }) => counted.wait(id)));
+  assert.deepEqual(Object.keys(submitted[300] ?? {}).sort(), Object.keys(submitted[0] ?? {}).sort());
+  assert.deepEqual(
+    tasks.map(({ result }) => result),
+    data,
+  );
+  assert.deepEqual((await client.list({ label: "withdrawn=yes" })).items, []);
+  // Waits for unfinished tasks can take several rounds, so only finished ones are counted.
+  requests = 0;
+  await Promise.all(submitted.slice(0, -1).map(({ id }) => counted.wait(id)));
+  await Promise.all(data.slice(0, -1).map((value) => counted.submit("echo", value)));
+  assert.ok(requests < 120, `${requests} requests were sent`);
+});
+
 test("large values and blobs travel in both directions", async () => {
   for (const padding of ["", "ü".repeat(1_500_000)]) {
     const data = { file: await client.uploadBlob(Buffer.from("quiet")), padding };

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -28,8 +29,10 @@ from taskquorum.client.task import (
 from taskquorum.client.transport import Answer, parse_problem
 from taskquorum.common.durations import seconds
 from taskquorum.common.ids import uuid7s
-from taskquorum.common.json_values import encode_each
+from taskquorum.common.json_values import encode, encode_each
+from taskquorum.common.offloading import offload_member
 from taskquorum.common.protocol import BATCH_BODY_BYTES_MAX, BATCH_ITEMS_MAX, BODY_BYTES_MAX
+from taskquorum.common.value_losses import has_aware_time
 from taskquorum.errors import NotFoundError, ProblemError
 
 LOG = logging.getLogger("taskquorum.client")
@@ -74,9 +77,15 @@ class BatchCalls(ClientBase):
         began = time.monotonic()
         timeout_s = seconds(timeout_s)
         wires = self._items(specs)
+        outlast = self._outlasting_submit(timeout_s) if wait else _once
+        for sharers in _sharing_large_data(wires):
+            first = sharers[0]
+            offload = partial(offload_member, self._blobs(first.get("tenant")), first, "task_data", BODY_BYTES_MAX)
+            reference = (await outlast(offload))["task_data"]
+            for wire in sharers:
+                wire["task_data"] = reference
         whole = encode_each(wires, "item")
         items = list(whole)
-        outlast = self._outlasting_submit(timeout_s) if wait else _once
         for at in [at for at, item in enumerate(items) if len(item) > BODY_BYTES_MAX]:
             items[at] = await outlast(partial(self._submit_body, wires[at], f"item {at}"))
         replies: list[_Reply] = []
@@ -207,6 +216,22 @@ class BatchCalls(ClientBase):
 
 def _once(request: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
     return request()
+
+
+def _sharing_large_data(wires: Sequence[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
+    """Yields each group of tasks whose data is one and the same object, if that needs a blob. It is then encoded only once."""
+    counts = Counter(id(wire.get("task_data")) for wire in wires)
+    if len(counts) == len(wires):
+        return
+    groups: dict[tuple[int, str | None], list[int]] = {}
+    for at, wire in enumerate(wires):
+        if counts[id(data := wire.get("task_data"))] > 1 and isinstance(data, str | dict | list) and "decompose" not in wire:
+            groups.setdefault((id(data), wire.get("tenant")), []).append(at)
+    for first, *others in groups.values():
+        text = encode(wires[first], f"item {first}")
+        # A task whose times lose their zones needs its own data, from which its warning is made.
+        if len(text) > BODY_BYTES_MAX and not has_aware_time(text):
+            yield [wires[at] for at in (first, *others)]
 
 
 def _batches(items: Sequence[bytes]) -> Iterator[slice]:

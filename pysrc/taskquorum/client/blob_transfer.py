@@ -11,7 +11,8 @@ import hashlib
 import io
 import os
 import time
-from contextlib import aclosing
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -121,20 +122,14 @@ class BlobTransfer:
 
     async def read(self, blob: Blob, bytes_max: int | None = None) -> bytes:
         with io.BytesIO() as buffer:
-            await self._fetch(blob, buffer, bytes_max)
+            await self.fetch(blob, buffer, bytes_max)
             return buffer.getvalue()
 
     async def download(self, blob: Blob, path: str | os.PathLike[str]) -> None:
-        target = Path(path)
-        draft = target.with_name(f".{target.name[:100]}.part-{os.urandom(4).hex()}")
-        try:
-            with await asyncio.to_thread(lambda: draft.open("xb")) as file:
-                await self._fetch(blob, file, None)
-            await asyncio.to_thread(draft.replace, target)
-        finally:
-            draft.unlink(missing_ok=True)
+        async with replacing(path) as file:
+            await self.fetch(blob, file, None)
 
-    async def _fetch(self, blob: Blob, file: BinaryIO, bytes_max: int | None) -> None:
+    async def fetch(self, blob: Blob, file: BinaryIO, bytes_max: int | None) -> None:
         """Downloads a blob, and starts over on the next server if the checksum does not match."""
         for _ in range(RESTARTS_MAX):
             download = _Download(file, bytes_max)
@@ -210,6 +205,19 @@ class _Download:
     def _write(self, data: bytearray) -> None:
         self._file.write(data)
         self.digest.update(data)
+
+
+@asynccontextmanager
+async def replacing(path: str | os.PathLike[str]) -> AsyncIterator[BinaryIO]:
+    """Yields a new file that gets the name `path` if the block ends normally."""
+    target = Path(path)
+    draft = target.with_name(f".{target.name[:100]}.part-{os.urandom(4).hex()}")
+    try:
+        with await asyncio.to_thread(lambda: draft.open("xb")) as file:
+            yield file
+        await asyncio.to_thread(draft.replace, target)
+    finally:
+        draft.unlink(missing_ok=True)
 
 
 def _open(source: Source) -> BinaryIO:

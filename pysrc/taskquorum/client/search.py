@@ -86,9 +86,13 @@ class SearchCalls(ClientBase):
         Args:
             **filters: See `TaskFilter`.
         """
+        async for page in self._search_pages(**filters):
+            for task in page:
+                yield task
+
+    async def _search_pages(self, **filters: Unpack[TaskFilter]) -> AsyncIterator[Sequence[TaskState]]:
         async for body in self._pages("/tasks/distributed", filters, {"limit": str(LIST_LIMIT_MAX // 4)}):
-            for item in body["items"]:
-                yield TaskState(item)
+            yield [TaskState(item) for item in body["items"]]
 
     async def failures(self, **filters: Unpack[TaskFilter]) -> Sequence[responses.FailureGroup]:
         """Groups failed and parked tasks by their errors, and returns the groups with the largest first.

@@ -538,7 +538,7 @@ class Client(SyncBase):
         Args:
             **filters: See `TaskFilter`.
         """
-        return self._iterate(self.aio.search(**filters))
+        return (task for page in self._iterate(self.aio._search_pages(**filters)) for task in page)
 
     def failures(self, **filters: Unpack[TaskFilter]) -> Sequence[responses.FailureGroup]:
         """Groups failed and parked tasks by their errors, and returns the groups with the largest first.

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from taskquorum.agent.attempt.blob_cache import BlobCache, CachedBlobs
 from taskquorum.agent.attempt.locks import attempt_lock
 from taskquorum.agent.attempt.step_sender import StepSender
 from taskquorum.agent.exceptions import BudgetExhausted, LeaseLost
@@ -18,7 +19,6 @@ from taskquorum.agent.replay.call import ElasticEstimate
 from taskquorum.agent.replay.history import HistoryCache
 from taskquorum.agent.replay.reservations import POLL_S
 from taskquorum.agent.runtime.persistence import persist
-from taskquorum.client.blob_transfer import BlobTransfer
 from taskquorum.client.body_limits import send_fitted
 from taskquorum.client.locks import Lock
 from taskquorum.client.outages import is_limit
@@ -62,6 +62,7 @@ class AgentRequests:
         self.send_output: Callable[[Key], None] = lambda key: None
         """Sends the text that an attempt has emitted, without waiting for the next batch."""
         self.steps = StepSender(link, agent_id)
+        self._blob_cache = BlobCache()
         self._emit = emit
         self._link = link
         self.agent_id = agent_id
@@ -74,7 +75,7 @@ class AgentRequests:
 
     def blobs(self, tenant: str) -> BlobAccess:
         """Returns access to a tenant's blobs. Use the returned object only on the agent's event loop."""
-        return BlobTransfer(self._link, tenant)
+        return CachedBlobs(self._link, tenant, self._blob_cache)
 
     def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         """Schedules a coroutine on the agent's event loop."""
