@@ -237,3 +237,11 @@ def test_every_public_class_can_be_imported_from_the_package_and_is_loaded_on_de
     assert all(hasattr(taskquorum, name) for name in taskquorum.__all__)
     program = "import sys, taskquorum; print([name for name in sys.modules if name.startswith(('taskquorum.', 'aiohttp'))])"
     assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).strip() == "[]"
+
+
+@pytest.mark.parametrize("command", ["get", "submit", "kv"])
+def test_a_short_command_imports_neither_the_agent_nor_rich(command: str) -> None:
+    program = f"import sys, taskquorum.cli.commands as c; c.application_for({command!r}); print(*sys.modules)"
+    modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
+    assert "taskquorum.client.sync_client" in modules
+    assert not {"rich", "taskquorum.agent.agent"}.intersection(modules)

@@ -14,7 +14,7 @@ from taskquorum.agent.agent import Agent
 from taskquorum.agent.config import Isolation
 from taskquorum.agent.worker.environment import apply_environment, parse_pairs
 from taskquorum.cli.init_process import leave_process_1
-from taskquorum.cli.option_table import Option
+from taskquorum.cli.option_table import SERVER_HELP, Option
 from taskquorum.cli.plain_output import print_json
 from taskquorum.common import logs
 from taskquorum.common.urls import DEFAULT_SERVER, default_servers
@@ -45,7 +45,7 @@ SHARED: Final = (
     Option(
         "--server",
         str,
-        "Address of a node, or several separated by commas.",
+        SERVER_HELP,
         DEFAULT_SERVER,
         metavar="URL",
         variable="TASKQUORUM_SERVER",

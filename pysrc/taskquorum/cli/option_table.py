@@ -10,7 +10,11 @@ import argparse
 import inspect
 import os
 from collections.abc import Callable, Iterable
-from typing import Annotated, Any, NamedTuple, get_args
+from typing import Annotated, Any, Final, NamedTuple, get_args
+
+SERVER_HELP: Final = "Address of a node, or several separated by commas."
+TOKEN_HELP: Final = "API token. Prefer setting TASKQUORUM_TOKEN, because other users can see a process's arguments."
+CA_HELP: Final = "CA certificate (PEM) used to verify the servers. Default: TASKQUORUM_CA."
 
 
 class Option(NamedTuple):

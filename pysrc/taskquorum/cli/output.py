@@ -9,9 +9,6 @@ from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
 
 import typer
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
 
 from taskquorum.cli.plain_output import json_text as json_text
 from taskquorum.cli.plain_output import on_terminal as on_terminal
@@ -60,6 +57,11 @@ def print_rows(columns: Sequence[str], rows: Sequence[Sequence[Any]], title: str
         for row in rows:
             print_line(*map(text, row))
         return
+    # rich is slow to import, and output to a pipe does not need it.
+    from rich.console import Console
+    from rich.table import Table
+    from rich.text import Text
+
     table = Table(title=title, header_style="bold", title_justify="left")
     for at, column in enumerate(columns):
         table.add_column(column, no_wrap=at == 0)  # The first column identifies the row, so it is never wrapped.

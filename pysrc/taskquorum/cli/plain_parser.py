@@ -10,13 +10,10 @@ from typing import Any, Final
 from taskquorum.cli import agent_runner, exec_runner
 from taskquorum.cli.agent_runner import AgentOptions, run_agent
 from taskquorum.cli.exec_runner import ExecOptions, run_exec
-from taskquorum.cli.option_table import Option, add_options
+from taskquorum.cli.option_table import CA_HELP, SERVER_HELP, TOKEN_HELP, Option, add_options
 from taskquorum.common.release import release
 from taskquorum.common.urls import default_servers
 
-SERVER_HELP: Final = next(one.help for one in agent_runner.SHARED if one.name == "server")
-TOKEN_HELP: Final = "API token. Prefer setting TASKQUORUM_TOKEN, because other users can see a process's arguments."
-CA_HELP: Final = "CA certificate (PEM) used to verify the servers. Default: TASKQUORUM_CA."
 COMMANDS: Final = ("agent", "exec")
 _OTHERS: Final = (
     "commands other than `agent` and `exec` need extra packages. Install them with: pip install 'taskquorum-client[cli]'"

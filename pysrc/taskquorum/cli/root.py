@@ -10,8 +10,8 @@ import typer
 from typer.core import TyperGroup
 
 from taskquorum.cli.help import GUESSES, arrange, walk
+from taskquorum.cli.option_table import CA_HELP, SERVER_HELP, TOKEN_HELP
 from taskquorum.cli.output import print_line
-from taskquorum.cli.plain_parser import CA_HELP, SERVER_HELP, TOKEN_HELP
 from taskquorum.common.release import release
 from taskquorum.common.urls import SERVER_VARIABLE
 

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Any, Final, NamedTuple
 
 import orjson
 import typer
-from rich.progress import track
 
 from taskquorum.cli.files import read_max_cost, read_text
 from taskquorum.cli.graphs import print_plan
@@ -229,7 +228,7 @@ def _submit_all(client: Client, items: Sequence[Item], key: str) -> Mapping[str,
     batches = _batches(_with_keys(items, key))
     answers: list[Any] = []
     revision = 0
-    for batch in track(batches, transient=True) if on_terminal() and len(batches) > 1 else batches:
+    for batch in _with_progress_bar(batches) if on_terminal() and len(batches) > 1 else batches:
         try:
             answer = _submit_batch(client, batch)
         except TaskquorumError:
@@ -294,3 +293,9 @@ def _row(one: Mapping[str, Any]) -> Sequence[Any]:
     if "error" in one:
         return one["error"].get("code"), "refused", one["error"].get("detail")
     return one["id"], one.get("status"), len(one.get("tasks", ())) or None
+
+
+def _with_progress_bar[T](items: Sequence[T]) -> Iterable[T]:
+    from rich.progress import track
+
+    return track(items, transient=True)

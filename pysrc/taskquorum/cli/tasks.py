@@ -10,7 +10,6 @@ from shutil import get_terminal_size
 from typing import Annotated, Any, Final
 
 import typer
-from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
 
 from taskquorum.cli.output import (
     SERVER,
@@ -256,13 +255,15 @@ def follow(client: Client, task_id: str, *, quiet: bool) -> TaskState:
     """Waits for a task. On a terminal, shows a progress bar, which counts the finished children if the task has any."""
     if quiet or not on_terminal():
         return client.wait(task_id)
+    from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
+
     columns = (TextColumn("{task.description}"), BarColumn(), TextColumn("{task.percentage:>3.0f}%"), TimeElapsedColumn())
     with Progress(*columns, transient=True) as progress:
         bar = progress.add_task(task_id[:18], total=1.0)
         while True:
             try:
                 state = client.get(task_id)
-                _advance(progress, bar, state)
+                progress.update(bar, completed=_share_done(state), description=f"{state.status} {state.id[:18]}")
                 if state.status in SETTLED_STATUSES:
                     break
                 client.wait(task_id, timeout_s=0.5)
@@ -273,12 +274,11 @@ def follow(client: Client, task_id: str, *, quiet: bool) -> TaskState:
     return client.wait(task_id)
 
 
-def _advance(progress: Progress, bar: TaskID, state: TaskState) -> None:
+def _share_done(state: TaskState) -> float:
+    if state.status in SETTLED_STATUSES:
+        return 1.0
     join = state.raw.get("join") or {}
-    done = join["ended"] / join["children"] if join.get("children") else float(state.raw.get("progress") or 0.0)
-    progress.update(
-        bar, completed=1.0 if state.status in SETTLED_STATUSES else done, description=f"{state.status} {state.id[:18]}"
-    )
+    return float(join["ended"] / join["children"] if join.get("children") else state.raw.get("progress") or 0.0)
 
 
 @with_filters
