@@ -8,6 +8,27 @@ that knows better, such as one that reads the prompt of a question in the inbox.
 
 from typing import Any, Literal, NotRequired, TypedDict
 
+class AffectedTask(TypedDict):
+    task_id: str
+    task_name: str | Any
+    task_type: str
+    status: Literal[
+        "blocked",
+        "delayed",
+        "waiting",
+        "ready",
+        "assigned",
+        "running",
+        "cancelling",
+        "input_required",
+        "parked",
+        "completed",
+        "failed",
+        "skipped",
+        "cancelled",
+    ]
+    change: Literal["cancelled", "continues", "failed", "interrupted", "loses_claims", "reopened", "skipped", "starts_anew"]
+
 class Agent(TypedDict):
     agent_id: str
     node_id: str | Any
@@ -807,6 +828,8 @@ class Preview(TypedDict):
     cost_if_unchanged: dict[str, int]
     tasks: list[PreviewedTask | Any]
     has_more_tasks: bool
+    affected: list[AffectedTask | Any]
+    affected_count: int
     preview: str | Any
     revision: int
 

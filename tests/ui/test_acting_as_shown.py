@@ -67,8 +67,11 @@ def test_a_conflict_names_the_holder_and_its_decision_every_task_that_it_cancels
     page.see("Nothing was changed", "dialog")
     page.see(f"delta {tasks[3].id[-8:]} (ready) is cancelled", "dialog")
     assert statuses(client, tasks) == ["ready"] * 4
+    lose_next_response(page, "**/resolve?*")
     press(page, "Decide", "dialog")
-    page.see("Decided: gamma")
+    page.see("the node is not responding", "dialog")
+    press(page, "Decide", "dialog")
+    page.see("Decided for gamma")
     assert statuses(client, tasks) == ["cancelled", "cancelled", "ready", "cancelled"]
 
 

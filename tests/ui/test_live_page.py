@@ -88,10 +88,10 @@ def test_an_open_conflict_is_decided_from_the_page(stage: Stage, page: Watched) 
         page.open("conflicts")
         page.page.locator("li", has_text="doc:minutes").get_by_role("button", name="Decide…").first.click()
         dialog = page.page.get_by_role("dialog")
-        dialog.get_by_label("Decision").select_option(f"none {second[-8:]} goes first, and the tasks in its way are cancelled")
+        dialog.get_by_label("Decision").select_option("Go first, cancel others")
         page.see(f"none {first[-8:]} (ready) is cancelled", "dialog")
         dialog.get_by_role("button", name="Decide").click()
-        page.page.get_by_role("status").get_by_text("Decided:").wait_for()
+        page.page.get_by_role("status").get_by_text("Decided for").wait_for()
         assert (client.get(first).status, client.get(second).status) == ("cancelled", "ready")
 
 

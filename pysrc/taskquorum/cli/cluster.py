@@ -40,7 +40,8 @@ def status(server: ServerOption = SERVER, json: JsonOption = False) -> None:
         answer: dict[str, Any] = dict(client.cluster_status())
         # A token for one tenant sees only this node's alerts.
         with contextlib.suppress(ForbiddenError, NotFoundError):
-            answer["alerts"] = client.alerts()["items"]
+            alerts = client.alerts()
+            answer |= {"alerts": alerts["items"], "alerts_unknown": alerts["unreachable"]}
     if json:
         print_json(answer)
     elif on_terminal():
@@ -77,6 +78,8 @@ def _print_summary(cluster: Mapping[str, Any]) -> None:
     for alert in cluster.get("alerts") or ():
         where = f" on {alert['node_id']}" if alert.get("node_id") else ""
         print_line(f"Alert {alert['name']}{where} ({alert['severity']}): {alert['summary']}")
+    for node_id, reason in cluster.get("alerts_unknown", {}).items():
+        print_line(f"The alerts of {node_id} are not known, because {reason}.")
     for node in cluster.get("nodes") or ():
         if node.get("lagging"):
             print_line(f"{node['node_id']} lags, because {node['lagging']}.")

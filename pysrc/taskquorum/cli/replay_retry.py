@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from taskquorum.cli.files import read_amounts, read_argument, read_json, read_max_cost
-from taskquorum.cli.output import SERVER, JsonOption, ServerOption, print_json, print_rows, say
+from taskquorum.cli.output import SERVER, JsonOption, ServerOption, amounts_text, print_json, print_rows, say
 from taskquorum.cli.step_text import step_name
 from taskquorum.cli.task_search import OptionalTaskArgument, YesOption, change_all, check_target, with_filters
 from taskquorum.cli.tasks import TaskArgument, _print_done, whole_id
@@ -137,5 +137,13 @@ def _print_preview(preview: Mapping[str, Any], json: bool) -> None:
     ]
     if others:
         print_rows(["task", "name", "action", "effects"], others)
+    for task in preview.get("affected", ()):
+        say(f"the task {task['task_name'] or task['task_type']} {task['task_id']} is affected: {task['change']}")
+    costs = {"cost_kept": "not paid again", "cost_run_again": "paid again", "cost_if_unchanged": "may be paid again"}
+    for field, words in costs.items():
+        if preview.get(field):
+            say(f"{words}: {amounts_text(preview[field])}")
+    if preview.get("has_more_tasks"):
+        say("more tasks are concerned than can be listed, so the costs and effects may be higher")
     effects = f"effects among them: {preview['effects_run_again']}"
     say(f"nothing was changed. Steps that would be kept: {preview['kept']}. To run again: {preview['run_again']} ({effects})")

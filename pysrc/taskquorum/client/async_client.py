@@ -59,7 +59,7 @@ from taskquorum.common.ids import uuid7
 from taskquorum.common.json_values import decode, encode
 from taskquorum.common.protocol import SETTLED_STATUSES
 from taskquorum.common.urls import default_servers, segment
-from taskquorum.errors import NotFoundError, ProblemError, ServerUnreachableError
+from taskquorum.errors import InvalidError, NotFoundError, ProblemError, ServerUnreachableError
 
 SUBMIT_WAIT_MS = 50
 """How long the submit request of `submit(wait=True)` itself waits for the task, so that a short task needs only one request.
@@ -574,7 +574,12 @@ class AsyncClient(
         """
         path = f"/agents/{segment(agent_id)}/drain"
         body = {"lasting": True} if drain and lasting else None
-        answer = await self.link.call("POST" if drain else "DELETE", path, json=body, safe=True)
+        try:
+            answer = await self.link.call("POST" if drain else "DELETE", path, json=body, safe=True)
+        except InvalidError as error:
+            if error.field != "/lasting":
+                raise
+            return await self.drain_agent(agent_id, lasting=False)  # Agents are drained for an upgrade, while nodes run 0.8.0.
         return cast("responses.AgentState", dict(answer.body or {}))
 
     async def remove_agent(self, agent_id: str) -> None:

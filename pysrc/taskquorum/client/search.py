@@ -154,22 +154,30 @@ class SearchCalls(ClientBase):
                 raise TypeError(f"the filter {name} is None. Give it a value, or leave it out")
         body = self._with_tenant({"action": action, "filter": _wire(filters), "limit": BATCH_ITEMS_MAX, "dry_run": dry_run})
         if ids is not None:
-            # The oldest go first, because a graph would fail if its children were cancelled before it.
-            batches = reversed(list(batched(ids, BATCH_ITEMS_MAX, strict=False)))
-            return _total([await self._bulk({**body, "ids": batch}) for batch in batches])
+            return _total(await self._bulk_batches(body, ids))
         answers = await self._bulk_pages({**body, "count": dry_run})
         if not dry_run:
             return _total(answers)
         listed = await self._bulk_pages(body, LISTED_PAGES_MAX)
         items = [item for answer in listed for item in answer["items"]]
         may_list = bool(items) or not listed[0]["matched"]
-        changeable = [item["id"] for item in items if "error" not in item]
+        # A graph would fail if its children were cancelled before it, so parents go first, the oldest of them first.
+        parents = [item for item in reversed(items) if item["status"] == "waiting"]
+        others = [item for item in items if item["status"] != "waiting"]
+        changeable = [item["id"] for item in parents + others if "error" not in item]
         return replace(_total(answers), errors=_total(listed).errors, ids=changeable if may_list else None)
 
     async def _bulk(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
         # Sending a retry twice could rerun tasks that have failed again in between.
         answer: Mapping[str, Any] = await self._post("/tasks/bulk", body, safe=body["dry_run"] or body["action"] == "cancel")
         return answer
+
+    async def _bulk_batches(self, body: Mapping[str, Any], ids: Sequence[str]) -> Sequence[Mapping[str, Any]]:
+        answers: list[Mapping[str, Any]] = []
+        for batch in batched(ids, BATCH_ITEMS_MAX, strict=False):
+            since = answers[0]["revision"] if answers and body["action"] == "retry" else None
+            answers.append(await self._bulk({**body, "ids": batch, "unchanged_since": since}))
+        return answers
 
     async def _bulk_pages(self, body: Mapping[str, Any], pages_max: int | None = None) -> Sequence[Mapping[str, Any]]:
         answers = [await self._bulk(body)]

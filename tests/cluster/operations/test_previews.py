@@ -8,6 +8,7 @@ import pytest
 
 from taskquorum import Agent, Client, Dag, Task, TaskFailed
 from taskquorum.cli import task_search
+from taskquorum.client import search
 from taskquorum.errors import ConflictError
 from tests.support.cluster import Cluster, Node
 from tests.support.fleet import agent_in_thread
@@ -42,6 +43,11 @@ def order(ctx, topic):
     ctx.step("publish", lambda: ctx.add_cost(money=2))
 
 
+def unrecorded(ctx, data):
+    ctx.add_cost(money=5)
+    raise TaskFailed("broken", retryable=False)
+
+
 def job(ctx, name):
     ctx.call(Dag([Task("work", "good", name="good"), Task("work", name, name="bad", dependencies=["good"])]))
 
@@ -50,7 +56,7 @@ def job(ctx, name):
 def node() -> Iterator[Node]:
     with Cluster(1) as cluster:
         agent = Agent(cluster.servers, slots=4, drain_grace_s=0)
-        for function in (work, charge, order, job):
+        for function in (work, charge, order, unrecorded, job):
             agent.add(function.__name__, function)
         with agent_in_thread(agent):
             yield cluster.leader()
@@ -193,6 +199,36 @@ def test_the_command_line_changes_only_the_tasks_that_were_confirmed(node, clien
     assert [task_id for task_id, revision in revisions.items() if client.get(task_id)["revision"] != revision] == [early]
 
 
+def test_a_confirmed_cancellation_in_several_requests_releases_no_task(client, monkeypatch):
+    monkeypatch.setattr(search, "BATCH_ITEMS_MAX", 2)
+    labels = {"batch": new_name()}
+    members = [Task("nobody", name=f"n{number}", labels=labels) for number in range(3)]
+    ids = [client.submit(Dag(members, labels=labels)).id, client.submit(Task("nobody", labels=labels)).id]
+    ids += [client.submit(Task("nobody", dependencies=[ids[1]], labels=labels)).id for _ in range(3)]
+    filters = {"label": f"batch={labels['batch']}"}
+    confirmed = client.cancel_many(dry_run=True, **filters).ids
+    assert client.cancel_many(ids=confirmed, id="ffffffff", **filters).matched == 0
+    client.cancel_many(ids=confirmed, **filters)
+    assert [client.get(task_id).status for task_id in ids] == ["cancelled"] * 5
+
+
+def test_a_confirmed_retry_in_several_requests_resumes_a_graph_once(client, monkeypatch):
+    broken.add(name := new_name())
+    graph = client.submit(Dag([Task("work", name, name=f"n{number}") for number in range(4)], join="any"), wait=True)
+    confirmed = client.retry_many(parent=graph.id, dry_run=True).ids
+    send = search.SearchCalls._bulk
+
+    async def send_and_let_fail(self, body):
+        answer = await send(self, body)
+        await self.wait(graph.id)
+        return answer
+
+    monkeypatch.setattr(search, "BATCH_ITEMS_MAX", 2)
+    monkeypatch.setattr(search.SearchCalls, "_bulk", send_and_let_fail)
+    client.retry_many(ids=confirmed, parent=graph.id)
+    assert [task["attempts"] for task in client.search(parent=graph.id)] == [2] * 4
+
+
 # ---- what a preview counts ----
 
 
@@ -207,7 +243,7 @@ def spent(client, task_id):
 def test_with_new_data_no_cost_is_promised_to_be_saved(client):
     task = client.submit(Task("order", "cats"), wait=True)
     number = step_number(client, task.id, "publish")
-    assert client.preview_retry(task.id, from_step=number, fork=True)["cost_kept"] == {"money": 7}
+    assert client.preview_retry(task.id, from_step=number, fork=True)["cost_kept"] == {"money": 107}
     preview = client.preview_retry(task.id, from_step=number, fork=True, new_data=True)
     assert [step["action"] for step in preview["steps"]] == ["if_unchanged", "if_unchanged", "run_again"]
     assert (preview["cost_kept"], preview["cost_if_unchanged"], preview["cost_run_again"]) == ({}, {"money": 107}, {"money": 2})
@@ -234,6 +270,17 @@ def test_a_graph_that_continues_differs_from_one_that_runs_again(client):
     client.retry(task_id, from_step=number)
     client.wait(task_id)
     assert spent(client, task_id) == 12 + 12 + 10
+
+
+def test_a_preview_names_the_rival_that_a_retry_cancels_and_the_cost_outside_steps(client):
+    claim = {"writes": [f"doc:{new_name()}"]}
+    policy = {"rule": "priority", "loser": "cancel"}
+    task = client.submit(Task("unrecorded", **claim, priority=5, conflict_policy=policy), wait=True)
+    rival = client.submit(Task("nobody", **claim))
+    preview = client.preview_retry(task.id)
+    assert (affected(preview), preview["cost_run_again"]) == ({rival.id}, {"money": 5})
+    client.retry(task.id)
+    assert client.get(rival.id).status == "cancelled"
 
 
 def test_the_preview_of_a_retry_that_would_be_refused_is_refused(client):

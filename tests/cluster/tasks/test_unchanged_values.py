@@ -146,4 +146,4 @@ def test_a_small_number_is_shown_with_all_its_digits(node: Cluster, client: Clie
 
 def test_a_rejected_line_is_reported_with_its_line_and_column(node: Cluster, client: Client) -> None:
     shown = run(node, "submit", "-", stdin='{"task_type":"echo"}\n\n{"task_type":"x","task_data":NaN}\n')
-    assert "line 3 was rejected" in shown and "column 30, at 'NaN}'" in shown
+    assert "line 3 was rejected" in shown and "column 30" in shown

@@ -9,7 +9,7 @@ import msgspec
 
 from taskquorum.common.protocol import API_BASE
 from taskquorum.errors import ProblemError
-from taskquorum_server.alerts.rules import NATIVE_NAMES, PER_NODE
+from taskquorum_server.alerts.rules import ELECTION_FAILURES, NATIVE_NAMES, PER_NODE
 from taskquorum_server.features.cluster.status import ClusterStatus
 from taskquorum_server.http.call import Call
 from taskquorum_server.http.leader_proxy import request_node
@@ -18,7 +18,7 @@ ANSWER_S: Final = 1.0
 """Timeout for fetching another node's status."""
 VIEWS_MAX: Final = 16
 """Maximum number of other nodes whose view is fetched."""
-_OF_ONE_NODE: Final = PER_NODE.union(NATIVE_NAMES)
+_OF_ONE_NODE: Final = PER_NODE.union(NATIVE_NAMES, [ELECTION_FAILURES])
 
 
 class _Report(NamedTuple):

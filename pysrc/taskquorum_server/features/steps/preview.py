@@ -13,7 +13,7 @@ from taskquorum_server._native import StateReader
 from taskquorum_server.features.steps.recorded import Recorded, read_recorded
 from taskquorum_server.features.steps.repeated_work import Action, RepeatedWork
 from taskquorum_server.features.steps.schema import Preview, PreviewedStep
-from taskquorum_server.features.tasks.consequences import Change, Rehearsal, rehearse_all
+from taskquorum_server.features.tasks.consequences import RESTARTS, Change, Rehearsal, describe, rehearse_all
 from taskquorum_server.http import reads
 from taskquorum_server.http.call import Call
 from taskquorum_server.node import commands as cmd
@@ -40,6 +40,9 @@ async def preview(call: Call) -> None:
     shown = await reads.result(call, lambda: _read(state, request, changes))
     if isinstance(rehearsal, ProblemError):
         raise rehearsal
+    stopped = {task_id: change for task_id, change in changes.items() if change not in RESTARTS}
+    shown.affected = await describe(call, stopped)
+    shown.affected_count = len(stopped)
     shown.preview = None if rehearsal is None else rehearsal.mark
     call.object(shown, shown.revision)
 
@@ -81,6 +84,8 @@ def _read(state: StateReader, request: _Request, changes: Mapping[str, Change]) 
         cost_if_unchanged=dict(work.cost_if_unchanged),
         tasks=work.tasks,
         has_more_tasks=work.has_more_tasks,
+        affected=[],
+        affected_count=0,
         preview=None,
         revision=recorded.revision,
     )

@@ -15,7 +15,7 @@ from taskquorum.common.ids import uuid_bytes
 from taskquorum_server._native import StateReader
 from taskquorum_server.features.steps.recorded import read_rows
 from taskquorum_server.features.steps.schema import PreviewedTask
-from taskquorum_server.features.tasks.consequences import Change
+from taskquorum_server.features.tasks.consequences import RESTARTS, Change
 from taskquorum_server.http import lists
 
 TASKS_MAX: Final = 1_000
@@ -32,6 +32,7 @@ class _Task(Struct):
     status: str
     dependencies: list[str]
     cost: dict[str, int]
+    join: Any = None
     awaited_by: dict[str, Any] | None = None
 
 
@@ -49,6 +50,8 @@ class RepeatedWork:
         self._changes = changes
         self._seen: set[str] = set()
         self._pending: deque[tuple[_Task, _Fate]] = deque()
+        self._kept: deque[tuple[_Task, _Fate]] = deque()
+        """The children of kept steps. They are counted last, because a cut list must show what runs again."""
 
     def add_steps(
         self, task_id: str, rows: rewind.Rows, actions: Mapping[rewind.EntryId, Action], deleted: Collection[rewind.EntryId]
@@ -61,6 +64,8 @@ class RepeatedWork:
                 fates[entry] = "if_unchanged"
             elif actions[entry] == "run_again":
                 fates[entry] = "run_again" if entry in deleted else "continue"
+            else:
+                fates[entry] = "keep"
         for entry, fate in fates.items():
             if "child_id" in rows[entry]:
                 self._note(self._read(rows[entry]["child_id"]), fate)
@@ -74,11 +79,16 @@ class RepeatedWork:
         self._seen.add(subject_id)
         if self._changes.get(subject_id) == "reopened":
             self._note_members(subject_id, "continue")
+        elif (subject := self._read(subject_id)) is not None:
+            self.cost_run_again.update(subject.cost)
         self._add_pending()
         for task_id, change in self._changes.items():
-            if change in ("continues", "starts_anew", "reopened") and not self.has_more_tasks:
+            if change in RESTARTS and not self.has_more_tasks:
                 self._note(self._read(task_id), "continue")
                 self._add_pending()
+        while self._kept and len(self.tasks) < TASKS_MAX:
+            self._add_task(*self._kept.popleft())
+        self.has_more_tasks |= bool(self._kept)
 
     def _note(self, task: _Task | None, fate: _Fate) -> None:
         if task is None or task.id in self._seen:
@@ -86,7 +96,7 @@ class RepeatedWork:
         self._seen.add(task.id)
         if self._changes.get(task.id) == "starts_anew":
             fate = "restart"
-        self._pending.append((task, fate))
+        (self._kept if fate == "keep" else self._pending).append((task, fate))
 
     def _add_pending(self) -> None:
         while self._pending and len(self.tasks) < TASKS_MAX:
@@ -105,9 +115,9 @@ class RepeatedWork:
         else:
             actions = dict.fromkeys(rows, fate)
         self.add_steps(task.id, rows, actions, () if fate == "continue" else rows.keys())
-        if fate != "continue":
-            self._cost_of("run_again" if fate == "restart" else fate).update(task.cost)
-        if fate != "keep":
+        # The code outside steps runs in every attempt, so its cost is paid again even if the task continues.
+        self._cost_of("run_again" if fate == "restart" or fate == "continue" else fate).update(task.cost)
+        if task.join is not None:
             self._note_members(task.id, "run_again" if fate == "restart" else fate)
         effects = [entry for entry, row in rows.items() if row.get("kind") == "effect"]
         repeated = [entry[0] for entry in effects if is_replaced or actions[entry] != "keep"]
@@ -124,7 +134,8 @@ class RepeatedWork:
             self._note(member, "restart" if has_new_inputs and fate == "continue" else fate)
 
     def _has_failed_members(self, task: _Task) -> bool:
-        return task.awaited_by is not None and any(member.status != "completed" for member in self._members(task.id))
+        is_awaited_graph = task.awaited_by is not None and task.join is not None
+        return is_awaited_graph and any(member.status != "completed" for member in self._members(task.id))
 
     def _members(self, parent_id: str) -> list[_Task]:
         return [child for child in self._children(parent_id) if (child.awaited_by or {}).get("task_id") != parent_id]

@@ -13,6 +13,7 @@ from taskquorum_server.features.conflicts.schema import ReadRevisions
 from taskquorum_server.features.human_input.answers import Question
 from taskquorum_server.features.human_input.schema import QuestionBody
 from taskquorum_server.features.tasks.answers import TaskWarning
+from taskquorum_server.features.tasks.consequences import AffectedTask
 from taskquorum_server.features.tasks.schema import KeptEffectsInDoubt, StepNumber, TaskSubmit
 from taskquorum_server.http.field_types import (
     Amount,
@@ -490,6 +491,9 @@ class Preview(Struct):
     tasks: list[PreviewedTask]
     has_more_tasks: bool
     """True if more than 1,000 tasks are concerned. The totals then cover only those in `tasks`."""
+    affected: list[AffectedTask]
+    """The tasks that are cancelled or displaced, such as rivals for a claim. It is empty without the `read` scope."""
+    affected_count: int
     preview: str | None
     """Send this with the retry or fork. It is null if the token may not act, and during an upgrade of the cluster."""
     revision: int

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Annotated, Any, Final, Literal
@@ -9,9 +10,10 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from taskquorum.common.protocol import BATCH_ITEMS_MAX, SAFE_DEFAULTS_VERSION, SETTLED_STATUSES, STATUSES
+from taskquorum.common.ids import uuid_bytes
+from taskquorum.common.protocol import BATCH_ITEMS_MAX, END_STATUSES, SAFE_DEFAULTS_VERSION, SETTLED_STATUSES, STATUSES
 from taskquorum.errors import InvalidError, ProblemError
-from taskquorum_server._native import Refusal
+from taskquorum_server._native import Refusal, StateReader
 from taskquorum_server.auth.permissions import READS
 from taskquorum_server.backlog.room import Room
 from taskquorum_server.features.tasks import normalize, search
@@ -61,6 +63,10 @@ class BulkBody(Struct, forbid_unknown_fields=True):
     count: bool = False
     cursor: Annotated[str, Meta(min_length=1, max_length=2048)] | None = None
     ids: Annotated[list[Uuid], Meta(min_length=1, max_length=BATCH_ITEMS_MAX)] | None = None
+    unchanged_since: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)] | None = None
+    """Leaves out tasks that have changed after this revision. In the later requests of one retry, pass the first response's
+    `revision`. Otherwise the tasks of a graph that the first request has resumed could fail and be retried again.
+    """
 
 
 class BulkDone(Struct):
@@ -99,7 +105,7 @@ async def bulk(call: Call, router: Router, room: Room) -> None:
         READS.check(call.principal)
     filters = _filters(body, normalize.tenant_of(body.tenant, "", call.tenant))
     await call.catch_up()
-    shown = await (_count if body.count else _find if body.ids is None else _find_by_id)(call, body, filters)
+    shown = await (_count if body.count else _find)(call, body, filters)
     if body.action == "retry" and body.dry_run and shown.items and call.node.has_machine_version(SAFE_DEFAULTS_VERSION):
         await _note_refusals(call, shown.items)
     for item in shown.items:
@@ -134,8 +140,6 @@ def _filters(body: BulkBody, tenant: str) -> dict[str, Any]:
         )
     if body.count and not body.dry_run:
         raise InvalidError("count only previews an action. Set dry_run as well, or remove count", field="/count")
-    if body.ids is not None and (body.count or body.cursor is not None):
-        raise InvalidError("ids cannot be combined with count or cursor. Remove them", field="/ids")
     named = body.filter.status
     allowed = _STATUSES_OF_ACTION[body.action]
     statuses = allowed if named is UNSET else [named] if isinstance(named, str) else named
@@ -148,6 +152,7 @@ def _filters(body: BulkBody, tenant: str) -> dict[str, Any]:
     # Skip tasks that are already cancelled but still have to run their cleanup. Their status is still `ready`, so a client that
     # repeats the request until nothing matches would otherwise keep finding them.
     given = msgspec.structs.asdict(body.filter) | {"status": statuses, "skip_cancel_requested": True}
+    given |= {"ids": body.ids, "unchanged_since": body.unchanged_since}
     return search.native_filters(tenant, given)
 
 
@@ -175,38 +180,40 @@ async def _find(call: Call, body: BulkBody, filters: dict[str, Any]) -> BulkDone
     return BulkDone(body.action, body.dry_run, len(items), 0, cursor is not None, items, page.revision, cursor)
 
 
-async def _find_by_id(call: Call, body: BulkBody, filters: dict[str, Any]) -> BulkDone:
-    tasks = call.state.tasks
-
-    def read() -> list[lists.Page]:
-        return [_page_with(tasks, filters, task_id) for task_id in dict.fromkeys(body.ids or ())]
-
-    pages = await reads.result(call, read, is_long=True)
-    items = [item for page in pages for item in _decode_tasks(page.items)]
-    return BulkDone(body.action, body.dry_run, len(items), 0, False, items, pages[-1].revision)
-
-
-def _page_with(tasks: lists.Read, filters: dict[str, Any], task_id: str) -> lists.Page:
-    """Returns a page that has this task if it matches the filters, and is empty otherwise."""
-    return lists.page_reader(tasks, filters | {"id": task_id, "ids_only": True}, 1, None, False)()
-
-
 async def _note_refusals(call: Call, items: Sequence[dict[str, Any]]) -> None:
-    """Adds `error` to the tasks whose retry would be rejected.
-
-    One failed child of each parent is tried first. If it may be retried, the others are not tried, because each attempt may
-    reopen their whole graph.
-    """
-    groups: dict[str, list[dict[str, Any]]] = {}
-    for item in items:
-        groups.setdefault((item["status"] == "failed" and item["parent"]) or item["id"], []).append(item)
-    rehearsals = await rehearse_all(call, [cmd.Retry(first["id"]) for first, *_ in groups.values()])
-    rejected = (group for group, found in zip(groups.values(), rehearsals, strict=True) if isinstance(found, ProblemError))
-    doubted = [item for group in rejected for item in group]
-    rehearsals = await rehearse_all(call, [cmd.Retry(item["id"]) for item in doubted]) if doubted else []
-    for item, found in zip(doubted, rehearsals, strict=True):
+    """Adds `error` to the tasks whose retry would be rejected."""
+    state = call.state
+    groups = await reads.result(call, lambda: _by_shared_outcome(state, items), is_long=True)
+    rehearsals = await rehearse_all(call, [cmd.Retry(first["id"]) for first, *_ in groups])
+    for group, found in zip(groups, rehearsals, strict=True):
         if isinstance(found, ProblemError):
-            item["error"] = problems.document(found)
+            for item in group:
+                item["error"] = problems.document(found)
+
+
+class _Parent(Struct):
+    status: str
+    parent_task_id: str | None
+    join: Any = None
+    awaited_by: Any = None
+
+
+def _by_shared_outcome(state: StateReader, items: Sequence[dict[str, Any]]) -> list[list[dict[str, Any]]]:
+    """Groups the failed tasks below each ended graph or caller. Trying each of them would reopen a graph once for every task."""
+
+    @functools.cache
+    def outermost_ended(task_id: str | None) -> str | None:
+        text = None if task_id is None else state.task(uuid_bytes(task_id), False, False)[1]
+        if text is None or (task := msgspec.json.decode(text, type=_Parent)).status not in END_STATUSES:
+            return None
+        is_in_graph = task.join is not None and task.awaited_by is None
+        return (outermost_ended(task.parent_task_id) if is_in_graph else None) or task_id
+
+    groups: dict[tuple[str, str], list[dict[str, Any]]] = {}
+    for item in items:
+        above = outermost_ended(item["parent"]) if item["status"] == "failed" else None
+        groups.setdefault(("alone", item["id"]) if above is None else ("below", above), []).append(item)
+    return list(groups.values())
 
 
 def _later_parents(
@@ -224,7 +231,8 @@ def _later_parents(
             break
         if task_id is not None and task_id not in seen:
             seen.add(task_id)
-            matching = _decode_tasks(_page_with(tasks, filters, task_id).items)
+            page = lists.page_reader(tasks, filters | {"id": task_id, "ids_only": True}, 1, None, False)()
+            matching = _decode_tasks(page.items)
             pending += [item["parent"] for item in matching]
             items += matching
     return items

@@ -20,6 +20,7 @@ from taskquorum_server.node.node import Outcome
 AFFECTED_SHOWN_MAX: Final = 1_000
 
 Change = Literal["cancelled", "failed", "skipped", "interrupted", "loses_claims", "continues", "starts_anew", "reopened"]
+RESTARTS: Final = ("continues", "starts_anew", "reopened")
 type Previewable = cmd.Retry | cmd.Fork | cmd.ResolveConflict | cmd.FireSchedule
 
 
@@ -34,7 +35,10 @@ class AffectedTask(Struct):
 
 
 class Consequences(Struct):
-    """The existing tasks that an action would change. `affected` has up to 1,000 of them. Send `preview` with the action."""
+    """The existing tasks that an action would change. Send `preview` with the action.
+
+    `affected` has up to 1,000 of them, and is empty for a token without the `read` scope.
+    """
 
     affected: list[AffectedTask]
     affected_count: int
@@ -70,17 +74,8 @@ def _rehearsal(outcome: Outcome) -> Rehearsal:
     return Rehearsal(outcome.reason[1][0], dict(changes))
 
 
-async def rehearse(call: Call, command: Previewable) -> Rehearsal:
-    """Returns what the command would change. Raises the error with which it would be rejected."""
-    (found,) = await rehearse_all(call, [command])
-    if isinstance(found, ProblemError):
-        raise found
-    return found
-
-
-async def show_consequences(call: Call, command: Previewable) -> None:
-    """Responds with the tasks that the command would change."""
-    mark, changes = await rehearse(call, command)
+async def describe(call: Call, changes: Mapping[str, Change]) -> list[AffectedTask]:
+    """Returns the first of the tasks with their names. An id gives access to a task's data, so this needs the `read` scope."""
     state = call.state
 
     def read() -> list[AffectedTask]:
@@ -91,4 +86,12 @@ async def show_consequences(call: Call, command: Previewable) -> None:
                 affected.append(AffectedTask(task_id, task.name, task.task_type, task.status, change))
         return affected
 
-    call.object(Consequences(await reads.result(call, read), len(changes), mark))
+    return await reads.result(call, read) if call.principal.holds("read") else []
+
+
+async def show_consequences(call: Call, command: Previewable) -> None:
+    """Responds with the tasks that the command would change."""
+    (found,) = await rehearse_all(call, [command])
+    if isinstance(found, ProblemError):
+        raise found
+    call.object(Consequences(await describe(call, found.changes), len(found.changes), found.mark))

@@ -20,7 +20,8 @@ const CURSOR_END: &[u8] = b"\0agents";
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AgentQuery {
-    /// Status filter: `up`, `cordoned`, `draining`, `lost` or `left`. By default, all agents except those that left are listed.
+    /// Status filter: `up`, `cordoned`, `draining`, `lost` or `left`. By default, agents that left are listed only if they
+    /// stay drained.
     #[serde(default)]
     pub status: Option<String>,
     #[serde(default)]
@@ -150,7 +151,7 @@ pub(super) fn works_for(agent: &AgentRow, tenant: &str) -> bool {
 fn matches(query: &AgentQuery, agent: &AgentRow, now_us: u64) -> bool {
     let status = match &query.status {
         Some(wanted) => shown_status(agent, now_us) == wanted,
-        None => agent.status() != AgentStatus::Left,
+        None => agent.status() != AgentStatus::Left || agent.stays_drained,
     };
     let label = |wanted: &(String, String)| agent.labels.iter().any(|l| l.key == wanted.0 && l.value == wanted.1);
     status

@@ -44,6 +44,10 @@ pub struct TaskQuery {
     pub label: Option<(String, String)>,
     /// A task's id, or the beginning or end of it.
     pub id: Option<String>,
+    /// Finds only tasks with these whole ids.
+    pub ids: Option<Vec<String>>,
+    /// Leaves out tasks that have changed after this revision.
+    pub unchanged_since: Option<u64>,
     /// A part of the task's name, in any case.
     pub name: Option<String>,
     /// Text that is either a part of the id like `id`, or a part of the name or the type.
@@ -291,6 +295,9 @@ impl<'a> Search<'a> {
 
     /// Finds the tasks whose id begins as the query asks, directly among the rows. Returns `None` if an index must be scanned.
     fn positions_by_id(&self) -> Result<Option<Vec<Position>>> {
+        if let Some(ids) = &self.query.ids {
+            return self.positions_of(ids).map(Some);
+        }
         let range = self.filter.id.as_ref().and_then(|part| part.range()).filter(|_| self.filter.parent.is_none());
         let Some((lowest, highest)) = range else { return Ok(None) };
         let shared = lowest.0.iter().zip(highest.0).take_while(|(low, high)| **low == *high).count();
@@ -308,6 +315,17 @@ impl<'a> Search<'a> {
         let mut positions = found.into_iter().collect::<std::result::Result<Vec<_>, _>>()?;
         positions.sort_unstable();
         Ok((scanned <= limits::PAGE_SCAN_MAX).then_some(positions))
+    }
+
+    fn positions_of(&self, ids: &[String]) -> Result<Vec<Position>> {
+        let mut positions = Vec::new();
+        for id in ids.iter().filter_map(|id| TaskId::parse(id)) {
+            let task = super::get::<Searched>(self.rows, Cf::Task, &id.0)?.filter(|task| task.tenant == self.query.tenant);
+            positions.extend(task.map(|task| position(task.created_wall_us, id)));
+        }
+        positions.sort_unstable();
+        positions.dedup();
+        Ok(positions)
     }
 
     /// Returns the matching tasks in the order of `positions`, each with its index in `positions`.

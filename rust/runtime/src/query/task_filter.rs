@@ -17,7 +17,9 @@ pub(super) struct Filter<'q> {
     pub named_statuses: Option<Vec<Status>>,
     /// The statuses that a matching task can have, or `None` for all.
     pub statuses: Option<Vec<Status>>,
+    /// The parent whose index the search reads. A search for given ids reads no index.
     pub parent: Option<TaskId>,
+    wanted_parent: Option<TaskId>,
     pub id: Option<IdPart>,
     lowercase_name: Option<String>,
     /// The free text in lower case, and as a part of an id if it can be one.
@@ -44,11 +46,13 @@ impl<'q> Filter<'q> {
         }
         let whole_id = query.text.as_deref().filter(|text| TaskId::parse(text).is_some());
         let bad = |id: &str| QueryError::Query(format!("parent must be a task id (a UUID), got {id:?}"));
+        let wanted_parent = query.parent.as_deref().map(|id| TaskId::parse(id).ok_or_else(|| bad(id))).transpose()?;
         Ok(Self {
             query,
             named_statuses,
             statuses,
-            parent: query.parent.as_deref().map(|id| TaskId::parse(id).ok_or_else(|| bad(id))).transpose()?,
+            parent: wanted_parent.filter(|_| query.ids.is_none()),
+            wanted_parent,
             id: query.id.as_deref().or(whole_id).map(IdPart::parse).transpose()?,
             text: query.text.as_deref().map(|text| (text.to_lowercase(), IdPart::parse(text).ok().filter(|_| text.len() >= 4))),
             lowercase_name: query.name.as_deref().map(str::to_lowercase),
@@ -63,6 +67,8 @@ impl<'q> Filter<'q> {
             && query.label.is_none()
             && query.session.is_none()
             && query.claim.is_none()
+            && query.ids.is_none()
+            && query.unchanged_since.is_none()
             && query.warning.is_none()
             && !(query.top_level || query.has_children || query.has_warnings || query.skip_cancel_requested)
             && (query.task_type.is_none() || query.status.is_none())
@@ -84,7 +90,8 @@ impl<'q> Filter<'q> {
             && self.statuses.as_ref().is_none_or(|statuses| statuses.contains(&task.status()))
             && query.task_type.as_ref().is_none_or(|wanted| task.task_type == *wanted)
             && query.session.as_deref().is_none_or(|wanted| task.session() == Some(wanted))
-            && self.parent.is_none_or(|parent| task.parent_id == parent.0)
+            && self.wanted_parent.is_none_or(|parent| task.parent_id == parent.0)
+            && query.unchanged_since.is_none_or(|revision| task.revision <= revision)
             && (!query.top_level || (task.parent_id.is_empty() && task.clone_of.is_empty()))
             && !(query.skip_cancel_requested && task.cancel_requested)
             && query.created_after_us.is_none_or(|after_us| task.created_wall_us > after_us)
@@ -127,6 +134,8 @@ pub(super) struct Searched {
     pub status: i32,
     #[prost(uint64, tag = "7")]
     pub created_wall_us: u64,
+    #[prost(uint64, tag = "14")]
+    revision: u64,
     #[prost(message, repeated, tag = "22")]
     pub labels: Vec<Label>,
     #[prost(message, optional, tag = "28")]

@@ -62,7 +62,7 @@ export const taskLink = (id, text = short(id)) => (
 );
 
 /** A link to a task that shows its name or type, followed by its short id. */
-export const namedTask = (task) => h("span.wrapped", null, h("bdi", null, task.task_name ?? task.task_type), " ", taskLink(task.task_id));
+export const namedTask = (task) => h("span.named", null, h("bdi", null, task.task_name ?? task.task_type), " ", taskLink(task.task_id));
 
 export const agentLink = (id) => (
   id ? h("a.id", { href: `#/agents/${encodeURIComponent(id)}` }, id) : h("span.muted", null, "–")

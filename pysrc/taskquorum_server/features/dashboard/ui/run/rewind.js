@@ -6,7 +6,7 @@ import { get, Problem, request } from "../api.js";
 import { h } from "../dom.js";
 import { number, plural } from "../format.js";
 import { quantities } from "../parts.js";
-import { livePreview } from "../preview.js";
+import { drawAffected, livePreview } from "../preview.js";
 import { reload } from "../route.js";
 import { idempotencyKey, typedValue } from "../task_dialogs.js";
 import { isGraph } from "./periods.js";
@@ -18,7 +18,9 @@ import { suffixOf } from "./steps.js";
 
 const NAMES_SHOWN_MAX = 100;
 /** @type {Record<string, string>} */
-const REMARKS = { replace: "result replaced", verify: "checked first", continue: "continues" };
+const REMARKS = { replace: "result replaced", verify: "checked first" };
+/** @type {Record<string, string>} */
+const FATES = { run_again: "runs again", continue: "continues", if_unchanged: "may run again", keep: "kept" };
 
 /**
  * @param {Task} task
@@ -113,14 +115,10 @@ function drawPlan(preview, isFork, currency) {
   /** @type {{steps: Step[], tasks: Record<string, any>[]}} */
   const { steps, tasks } = /** @type {any} */ (preview);
   /** @type {(actions: string[]) => Item[]} */
-  const itemsOf = (actions) => [
-    ...steps
+  const itemsOf = (actions) =>
+    steps
       .filter((step) => actions.includes(step.action))
-      .map((step) => [nameOf(step), step.kind !== "step" && step.kind !== step.name && step.kind, REMARKS[step.action]]),
-    ...tasks
-      .filter((task) => actions.includes(task.action))
-      .map((task) => [task.task_name ?? task.task_type, "task", REMARKS[task.action]]),
-  ];
+      .map((step) => [nameOf(step), step.kind !== "step" && step.kind !== step.name && step.kind, REMARKS[step.action]]);
   /** @type {(words: string, cost: object) => unknown} */
   const costNote = (words, cost) => Object.keys(cost).length > 0 && [words, quantities(cost, currency)];
   const effects = [
@@ -132,9 +130,11 @@ function drawPlan(preview, isFork, currency) {
   const uncertain = itemsOf(["if_unchanged"]);
   return [
     column("Kept", itemsOf(["keep", "replace"]), costNote("Not paid again: ", preview.cost_kept)),
-    column("Run again", itemsOf(["run_again", "verify", "continue"]), costNote("Cost last time: ", preview.cost_run_again)),
+    column("Run again", itemsOf(["run_again", "verify"]), costNote("Cost last time: ", preview.cost_run_again)),
     uncertain.length > 0 &&
       column("Run again if the new data changes them", uncertain, costNote("May be paid again: ", preview.cost_if_unchanged)),
+    tasks.length > 0 && column("Children and dependents", groupsOf(tasks), null, tasks.length),
+    preview.affected_count > 0 && drawAffected(/** @type {any} */ (preview), ""),
     h(
       "p",
       { class: effects.length ? "run-error" : "muted" },
@@ -142,6 +142,9 @@ function drawPlan(preview, isFork, currency) {
         ? `${plural(effects.length, "effect")} may run again: ${effects.slice(0, NAMES_SHOWN_MAX).join(", ")}.`
         : "No recorded effect runs again.",
       tasks.some((task) => task.effects.length > 0) && " The run stops to ask before it repeats a child's effect.",
+      uncertain.length > 0 &&
+        steps.some((step) => step.kind === "effect" && step.action === "keep") &&
+        " If the new data changes the arguments of a kept effect, the task fails there instead of repeating it.",
       preview.effects_kept > 0 &&
         ` ${plural(preview.effects_kept, "effect", "effects")} from this step on already happened and will not be repeated.`,
       ` Effects that the ${isFork ? "fork" : "task"} reaches for the first time run as usual.`,
@@ -152,6 +155,20 @@ function drawPlan(preview, isFork, currency) {
   ];
 }
 
+/**
+ * Counts the tasks that have the same name and fate. Those that run again come first.
+ * @type {(tasks: Record<string, any>[]) => Item[]}
+ */
+function groupsOf(tasks) {
+  return Object.entries(FATES).flatMap(([action, fate]) => {
+    /** @type {Map<string, number>} */
+    const counts = new Map();
+    const names = tasks.filter((task) => task.action === action).map((task) => task.task_name ?? task.task_type);
+    for (const name of names) counts.set(name, (counts.get(name) ?? 0) + 1);
+    return [...counts].map(([name, count]) => [count > 1 ? `${number(count)} × ${name}` : name, fate]);
+  });
+}
+
 /** @param {Step} step */
 const nameOf = (step) => `${step.name}${suffixOf(step)}`;
 
@@ -160,7 +177,7 @@ const nameOf = (step) => `${step.name}${suffixOf(step)}`;
  * @param {Item[]} items
  * @param {unknown} note
  */
-function column(title, items, note) {
+function column(title, items, note, count = items.length) {
   /** @param {Item} item */
   const draw = ([name, ...tags]) =>
     h(
@@ -173,7 +190,7 @@ function column(title, items, note) {
   return h(
     "section",
     { "aria-label": title },
-    h("h3", null, `${title} (${number(items.length)})`),
+    h("h3", null, `${title} (${number(count)})`),
     h(
       "ul",
       { tabindex: 0 },

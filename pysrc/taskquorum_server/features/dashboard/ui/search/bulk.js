@@ -11,7 +11,7 @@ import { describe, FAILED, UNFINISHED } from "./filter.js";
 
 /** @typedef {import("./filter.js").Filter} Filter */
 /** @typedef {keyof typeof ACTIONS} Action */
-/** @typedef {{id: string, error?: {detail: string}}} Item */
+/** @typedef {{id: string, status: string, error?: {detail: string}}} Item */
 
 const BATCH = 1_000;
 const PREVIEW_REQUESTS_MAX = 50;
@@ -27,7 +27,7 @@ const ACTIONS = {
     statuses: UNFINISHED,
     verb: "Cancel",
     past: "Cancelled",
-    effect: "Each matching task that has not finished is cancelled, together with its children.",
+    effect: "Each matching task that has not finished is cancelled, together with its children. Their dependents may fail.",
   },
 };
 
@@ -48,7 +48,10 @@ export async function changeAll(action, filter) {
   const body = { action, tenant: tenant(), limit: BATCH, filter: { ...filter, status: statusesFor(action, filter) } };
   try {
     const { items, isCut } = await preview(body);
-    const ids = items.filter((item) => !item.error).map((item) => item.id);
+    // A graph would fail if its children were cancelled before it, so parents go first, the oldest of them first.
+    const parents = items.filter((item) => item.status === "waiting").reverse();
+    const others = items.filter((item) => item.status !== "waiting");
+    const ids = [...parents, ...others].filter((item) => !item.error).map((item) => item.id);
     const refused = describeRefusals(items, "cannot be changed");
     const reason =
       refused || (isCut ? "The search took too long. Add a filter." : "No matching task has a status that allows it.");
@@ -101,10 +104,13 @@ async function apply(action, body, ids) {
   const items = [];
   const progress = () => `${ACTIONS[action].past} ${plural(items.filter((item) => !item.error).length, "task")}`;
   try {
-    // The oldest go first, because a graph would fail if its children were cancelled before it.
-    for (let end = ids.length; end > 0; end -= BATCH) {
-      if (items.length > 0) say(`${progress()} so far. Keep this page open.`);
-      items.push(...(await send("POST", "/tasks/bulk", { ...body, ids: ids.slice(Math.max(0, end - BATCH), end) })).items);
+    /** @type {number | undefined} */
+    let since;
+    for (let first = 0; first < ids.length; first += BATCH) {
+      if (first > 0) say(`${progress()} so far. Keep this page open.`);
+      const page = await send("POST", "/tasks/bulk", { ...body, ids: ids.slice(first, first + BATCH), unchanged_since: since });
+      items.push(...page.items);
+      if (action === "retry") since ??= page.revision;
     }
     const refused = describeRefusals(items, "could not be changed");
     const gone = ids.length - items.length;

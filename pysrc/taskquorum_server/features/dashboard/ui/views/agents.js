@@ -43,6 +43,7 @@ function slots(agent, words = "") {
 function standing(agent, learned) {
   const paused = learned?.paused_task_types ?? [];
   const reasons = [
+    agent.cordoned_ms && `Gets no work for ${duration(agent.cordoned_ms)}, because it keeps losing its lease`,
     agent.node_is_draining && `Gets no work, because ${agent.node_id} is being drained`,
     agent.stays_drained && agent.status !== "draining" && "Stays drained when it returns",
     paused.length > 0 && `Paused for ${paused.join(", ")}, which it keeps failing`,

@@ -60,11 +60,11 @@ const standing = ({ parties: [waiter], holder, subject }) => [
 async function decide({ id, subject, parties: [waiter, other] }) {
   const name = `${waiter.task_name ?? waiter.task_type} ${short(waiter.task_id)}`;
   const decisions = [
-    [`${name} keeps waiting`, other, "wait"],
-    [`Cancel ${name}`, other, "cancel"],
-    [`${name} goes first, and the tasks in its way wait`, waiter, "wait"],
-    [`${name} goes first, and the tasks in its way restart after a pause`, waiter, "rollback"],
-    [`${name} goes first, and the tasks in its way are cancelled`, waiter, "cancel"],
+    ["Keep waiting", other, "wait"],
+    ["Cancel it", other, "cancel"],
+    ["Go first, others wait", waiter, "wait"],
+    ["Go first, others pause", waiter, "rollback"],
+    ["Go first, cancel others", waiter, "cancel"],
   ];
   const select = choice("decision", decisions.map(([text], at) => [String(at), text]));
   const chosen = () => ({ winner: decisions[select.value][1].task_id, loser: decisions[select.value][2] });
@@ -74,17 +74,28 @@ async function decide({ id, subject, parties: [waiter, other] }) {
   if (!first) return;
   const plan = livePreview(first, load, (preview) => drawAffected(preview, "No task is cancelled or interrupted."));
   select.onchange = plan.refresh;
+  let unconfirmed = null; // The decision whose response was lost.
+  async function send(preview) {
+    if (unconfirmed === select.value) {
+      const now = await get(path, query);
+      if (!now.open && now.why.includes("operator") && now.winner === chosen().winner) return now;
+    }
+    return request("POST", `${path}/resolve`, { query, body: { ...chosen(), preview } }).catch((error) => {
+      if (error.isUncertain) unconfirmed = select.value;
+      throw error;
+    });
+  }
   const done = await ask({
     title: `Decide the conflict over ${subject || "these resources"}?`,
     text: ["The conflict is recorded as decided by an operator."],
-    fields: [field("Decision", select), plan.element],
+    fields: [field(`Decision for ${name}`, select), plan.element],
     act: "Decide",
     danger: true,
     wide: true,
-    submit: () => plan.confirm((preview) => request("POST", `${path}/resolve`, { query, body: { ...chosen(), preview } })),
+    submit: () => plan.confirm(send),
   });
   if (done === null) return;
-  say(`Decided: ${decisions[select.value][0]}.`);
+  say(`Decided for ${name}: ${decisions[select.value][0]}.`);
   reload();
 }
 
