@@ -273,8 +273,9 @@ mod tests {
         let object = parsed(&agent(&rows, "a").expect("read").expect("known"));
         assert_eq!(object["capabilities"], json!({"nlp": 0.8}));
         assert_eq!(object["success"], json!(0.75));
-        assert_eq!(object["held"], json!([{"task_id": task_id(1).to_string(), "epoch": 3, "status": "running"}]));
-        assert_eq!(object["fetched_ahead"], json!([{"task_id": task_id(2).to_string(), "epoch": 0, "status": "ready"}]));
+        let listed = |id: TaskId, epoch: u32, status: &str| json!([{"task_id": id.to_string(), "task_name": null, "task_type": "t", "epoch": epoch, "status": status}]);
+        assert_eq!(object["held"], listed(task_id(1), 3, "running"));
+        assert_eq!(object["fetched_ahead"], listed(task_id(2), 0, "ready"));
         assert_eq!(agent(&rows, "zz").expect("read"), None);
     }
 

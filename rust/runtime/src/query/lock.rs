@@ -230,9 +230,11 @@ mod tests {
         let hold = json!({"task_id": task_id(1).to_string(), "epoch": 2, "token": 7, "mode": "exclusive", "granted_at": null,
             "expires_in_ms": null});
         let wait = json!({"owner": "b", "mode": "exclusive", "priority": 0, "leaves_in_ms": 1_500});
-        let expected = json!({"name": "door", "tenant": "default", "holders": [hold], "queue": [wait], "revision": 9});
+        let tasks = json!({task_id(1).to_string(): {"task_name": null, "task_type": ""}});
+        let expected =
+            json!({"name": "door", "tenant": "default", "holders": [hold], "queue": [wait], "tasks": tasks, "revision": 9});
         assert_eq!(parsed(&lock(&rows, "default", "door").expect("read")), expected);
-        let free = json!({"name": "free", "tenant": "default", "holders": [], "queue": [], "revision": 0});
+        let free = json!({"name": "free", "tenant": "default", "holders": [], "queue": [], "tasks": {}, "revision": 0});
         assert_eq!(parsed(&lock(&rows, "default", "free").expect("read")), free);
     }
 
