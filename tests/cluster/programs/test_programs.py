@@ -116,7 +116,7 @@ def test_exit_codes_decide_the_outcome(commands: Commands) -> None:
     for code, expected in {3: ("exit_3", True), 2: ("exit_2", False), 0: ("result_not_json", False)}.items():
         error = commands.run(code, retry=retry).error
         assert (error["code"], error["retryable"]) == expected
-        assert error["message"].endswith("999\n1000" if code else '"like this"')
+        assert error["message"].endswith("999\n1000" if code else "column 2 (char 1)")
     error = commands.run(9).error
     assert error["code"] == "exit_137" and "SIGKILL" in error["message"]
 

@@ -105,15 +105,14 @@ class Executor:
         self.working: set[Key] = set()
         """The attempts whose functions are still running, including abandoned attempts."""
 
-    def take_kept(self, key: Key, assignment: Mapping[str, Any]) -> FunctionRun | None:
-        """Returns the task's function if it was kept in memory and can continue at once. Otherwise the attempt replays it."""
+    def evict_unless_devices_are_free(self, key: Key, assignment: Mapping[str, Any]) -> None:
+        """A function that was kept in memory would continue at once. If its devices are still taken, the attempt replays it."""
         if not self._reserve_devices(key, assignment):
             self.kept.evict(key[0])
-        return self.kept.take(assignment)
 
     def _reserve_devices(self, key: Key, assignment: Mapping[str, Any]) -> bool:
         """Returns False if the attempt is not isolated, and an idle child process has to give up its devices first."""
-        if self._device_room is None or not assignment.get("devices"):
+        if self._device_room is None:
             return True
         _, _, isolated = self._types.get(assignment["task_type"], (None, False, False))
         return isolated or self._device_room.reserve(key, assignment)
@@ -126,7 +125,7 @@ class Executor:
         self.working.add(attempt.key)
         self._limit_time(attempt)
         large = _links(inputs) if inputs else None
-        has_devices = self._reserve_devices(attempt.key, assignment)
+        has_devices = not assignment.get("devices") or self._reserve_devices(attempt.key, assignment)
         if large or confirms_start or "has_blobs" in assignment or not has_devices:
             self._spawn(attempt, self._prepare(attempt, large or {}, has_devices))
         else:
@@ -356,7 +355,7 @@ class Executor:
             self._spawn(attempt, self._offload_result(attempt, ended, ended.result))
             return
         self.working.discard(attempt.key)
-        if self._device_room is not None:
+        if self._device_room is not None and attempt.assignment.get("devices"):
             self._device_room.release(attempt.key)
         if self._all_stopped is not None and not self.working:
             self._all_stopped.set()

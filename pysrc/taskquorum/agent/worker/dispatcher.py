@@ -278,7 +278,9 @@ class Dispatcher:
     def _start(self, key: Key, assignment: Mapping[str, Any], predecessors: tuple[OutboxItem, ...] = ()) -> None:
         self._retirement.note_start()
         wake = MethodType(self._on_progress, key)  # This binds the key like `functools.partial`, in less time.
-        kept = self._executor.take_kept(key, assignment)
+        if assignment.get("devices"):
+            self._executor.evict_unless_devices_are_free(key, assignment)
+        kept = self._executor.kept.take(assignment)
         if kept is None:
             given = assignment.get("inputs")
             config = self._config
