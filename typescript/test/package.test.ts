@@ -63,7 +63,9 @@ test("the packed SDK passes publint and attw, and runs the examples of the manua
   for (const name of ["ai", "zod", "@types"])
     symlinkSync(join(PACKAGE, "node_modules", name), join(folder, "node_modules", name));
   const files = [...read("docs/guides/typescript-agents.md").matchAll(/```ts title="(.+?)"\n(.*?)```/gs)];
-  for (const [, name = "", code = ""] of files) writeFileSync(join(folder, name), code);
+  // The site's Python agent also has the task type `refund`, and must not get the example's task.
+  const withOwnType = (code: string) => code.replace('defineTask("refund"', 'defineTask("refund_orders"');
+  for (const [, name = "", code = ""] of files) writeFileSync(join(folder, name), withOwnType(code));
   const rest = `import { MockLanguageModelV4 } from "ai/test";
     import { Client } from "taskquorum";
     import { assist } from "./assistant.mjs";
