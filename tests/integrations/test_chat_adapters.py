@@ -146,13 +146,13 @@ def test_a_declared_charset_is_used(chat, text, encoding, charset):
     assert rf"text/csv:\n{text}" in chat.sent
 
 
-@pytest.mark.parametrize(("encoding", "expected"), [("cp1252", "M\ufffdller"), ("utf-32", "save the file as UTF-8")])
-def test_a_stored_file_that_is_not_utf8_does_not_end_the_chat(chat, encoding, expected):
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-32"])
+def test_a_stored_file_that_is_not_utf8_does_not_end_the_chat(chat, encoding):
     use_loop(chat, "chat")
     part = {"type": "file", "mediaType": "text/csv", "url": url_of_content("Müller".encode(encoding), "text/csv")}
     chat.session.items.append({"chat": 1, "messages": [{"id": "0", "role": "user", "parts": [part]}]})
     assert chat.say("Next") == chat.say(part) == ["Done."]
-    assert chat.sent.count(expected) == 2
+    assert chat.sent.count("save the file as UTF-8") == 2
 
 
 def test_a_file_that_an_earlier_submit_chat_has_stored_is_read_as_before(chat):

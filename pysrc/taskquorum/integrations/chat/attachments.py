@@ -42,19 +42,19 @@ def in_utf8(file: File, errors: Errors = "strict") -> File:
 
 
 def readable(file: File, *, is_from_submit_chat: bool) -> str | File:
-    """Like `in_utf8` for a file that is already stored, but returns a note for the model if nothing can be read.
+    """Like `in_utf8` for a file that is already stored, but returns a note for the model if it cannot be read.
 
     An error would end a waiting turn, and every later turn that remembers the file.
     """
-    with contextlib.suppress(ValueError):
+    try:
         return in_utf8(file)
+    except ValueError as error:
+        note = f"(Note: {error}.)"
     if is_from_submit_chat:
         # Only 0.8.0 has accepted such a file. It used this code page, and a replay must make the same requests.
-        file = File(file.data, f"{file.media_type};charset=windows-1252")
-    try:
-        return in_utf8(file, errors="replace")
-    except ValueError as error:
-        return f"(Note: {error}.)"
+        with contextlib.suppress(ValueError):
+            return in_utf8(File(file.data, f"{file.media_type};charset=windows-1252"), errors="replace")
+    return note
 
 
 def _is_text(media_type: str) -> bool:
